@@ -96,6 +96,8 @@ const RULES: &[Rule] = &[
         "cannot be used with `--take-over`; remove the running stack with `docker stack rm` first"),
     Rule(Only("convert"), With("--alerts"), "--node --namespace", "has no effect with `--alerts`"),
     Rule(Only("status"), Without("target"), "--all", "applies only to one job: `minijob status --all JOB`"),
+    Rule(Only("volume restore"), Without("--from"), "--backup --yes --var --var-file", "requires `--from`"),
+    Rule(Only("volume restore"), Without("--from --finish"), "--detach --timeout", "requires `--from` or `--finish`"),
 
     Rule(Only("operator token rotate"), With("--key-file"), "--token --ca-file", "cannot be used with `--key-file`"),
     Rule(Only("operator raft recover"), With("--data-dir"), "--config", "cannot be used with `--data-dir`"),

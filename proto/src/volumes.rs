@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
-use crate::model::Volume;
+use crate::model::{DataFlag, Volume};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Request {
@@ -24,6 +24,25 @@ pub enum Operation {
     Inspect,
     /// Replies with a `Vec<bool>`: whether each host path exists.
     Find,
+    /// Replies with a `Vec<Option<DataState>>`. An entry is `None` if the volume holds no data of this node, or if the
+    /// namespace may not use it.
+    Examine,
+    /// Gives each existing volume a mark unless it has one, and sets its flag. Replies like [`Self::Examine`].
+    Mark(Option<DataFlag>),
+    /// Puts a file with this number in its name into each existing volume, and replies with `()`. Removes the files
+    /// at the end of standard input.
+    Probe(u64),
+    /// Replies with a `bool`: whether one of the volumes is, or lies in, a volume with that probe.
+    FindProbe(u64),
+    /// Empties the volumes, keeps their data on the node under this tag, and removes their marks. Replies with a
+    /// `Vec<bool>`: whether each had data. A repeated request completes the first one, and changes nothing else.
+    SetAside(String),
+    /// Undoes [`Self::SetAside`], even an interrupted one, and discards what was written since. Idempotent.
+    PutBack(String),
+    /// Replaces the data of the only volume with a copy of what was set aside under this tag.
+    CopyBack(String),
+    /// Deletes what was set aside under this tag.
+    RemoveAside(String),
     /// Creates the missing volumes.
     Create,
     /// Deletes the data of the volumes.
@@ -62,7 +81,7 @@ pub enum Progress {
 }
 
 /// The state of a volume on one node. A missing volume has no data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspection {
     pub has_data: bool,
     /// The disk space that the volume uses.
@@ -71,4 +90,6 @@ pub struct Inspection {
     pub device: u64,
     /// The bytes that a copy may add to that file system.
     pub available: u64,
+    /// Describes the first file that only a namespace with `allow_root` may put into a volume.
+    pub forbidden: Option<String>,
 }

@@ -96,7 +96,12 @@ impl Fleet {
 
     fn put(&mut self, job: Job) {
         self.stats.jobs += 1;
-        self.apply(Kind::PutJob { job: Box::new(job), expected: None, message: String::new() });
+        self.apply(Kind::PutJob {
+            job: Box::new(job),
+            expected: None,
+            message: String::new(),
+            found: Vec::new(),
+        });
     }
 }
 

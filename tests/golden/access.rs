@@ -44,7 +44,7 @@ pub(crate) fn add(history: &mut History) {
         set_secret("db", 1),
         set_secret("unused", 2),
         Kind::RemoveSecret { id: id("unused") },
-        Kind::PutJob { job: Box::new(user), expected: None, message: String::new() },
+        Kind::PutJob { job: Box::new(user), expected: None, message: String::new(), found: Vec::new() },
         set_secret("db", 3),
         Kind::ChangeIngress(Box::new(IngressChange::Configure { before: <_>::default(), after: ingress })),
     ];

@@ -178,7 +178,12 @@ fn history() -> History {
         let identity = node_identity(number);
         history.apply_internal(Kind::RegisterNode { identity, reported: vec![], seen: None });
     }
-    let put = |job, expected| Kind::PutJob { job: Box::new(job), expected, message: "for anna".into() };
+    let put = |job, expected| Kind::PutJob {
+        job: Box::new(job),
+        expected,
+        message: "for anna".into(),
+        found: Vec::new(),
+    };
     let mut web = job("web", 2);
     if let Some(group) = web.groups.get_mut("web") {
         group.ports = BTreeMap::from([("http".into(), Port::fixed(8080)), ("any".into(), Port::DYNAMIC)]);
@@ -267,7 +272,7 @@ fn deployments(history: &mut History) {
                 Update { order: Some(Order::StopFirst), auto_revert: Some(true), ..Update::default() };
             group.tasks.values_mut().for_each(|task| task.args = vec![release.into()]);
         }
-        Kind::PutJob { job: Box::new(shop), expected: None, message: String::new() }
+        Kind::PutJob { job: Box::new(shop), expected: None, message: String::new(), found: Vec::new() }
     };
     let record = |history: &History| history.state.jobs.get(&key).expect("job").clone();
     let replacement =
@@ -327,7 +332,10 @@ fn drains(history: &mut History) {
         let time = Duration::from_secs;
         group.migrate = Migrate { max_parallel: 2, min_healthy_time: time(3), healthy_deadline: time(60) };
     }
-    history.apply(15, Kind::PutJob { job: Box::new(tidy), expected: None, message: String::new() });
+    history.apply(
+        15,
+        Kind::PutJob { job: Box::new(tidy), expected: None, message: String::new(), found: Vec::new() },
+    );
     history.settle();
     let home = history.state.allocs.iter().find(|(_, alloc)| alloc.job.name == "tidy");
     let home = home.expect("the job is placed").1.node;
@@ -385,7 +393,7 @@ fn remaining_commands(history: &mut History) {
         26,
         Kind::RebindVolume { key: key.clone(), group: Some("web".into()), index: Some(0), to: Some(node) },
     );
-    let step = Box::new(server_core::state::volumes::Step::Finish);
+    let step = Box::new(server_core::state::volumes::Step::Finish(Default::default()));
     history.apply_internal(Kind::TransferVolumes { key: key.clone(), id: 1, step });
     history.apply_internal(Kind::RemoveVolume { name: "data".into(), node });
     let generation = history.state.nodes.get(&node).expect("node").generation;

@@ -16,7 +16,10 @@ pub fn periodic_job(history: &mut History) {
     job.schedule = Some(Box::new(Schedule { times, overlap: Overlap::Queue, if_missed: IfMissed::RunOnce }));
     job.parameters = Some([("day".to_owned(), Parameter { default: Some("today".into()) })].into());
     let key = job.key.clone();
-    history.apply(900, Kind::PutJob { job: Box::new(job), expected: None, message: String::new() });
+    history.apply(
+        900,
+        Kind::PutJob { job: Box::new(job), expected: None, message: String::new(), found: Vec::new() },
+    );
     history.now += 3000;
     for kind in ScheduleController.decide(&history.state, Timestamp(history.now)).proposals {
         history.apply_internal(kind);

@@ -61,7 +61,8 @@ impl World {
     }
 
     pub fn put(&mut self, job: Job) {
-        let kind = Kind::PutJob { job: Box::new(job), expected: None, message: String::new() };
+        let kind =
+            Kind::PutJob { job: Box::new(job), expected: None, message: String::new(), found: Vec::new() };
         let outcome = self.apply(kind).outcome;
         assert!(matches!(outcome, Outcome::Written { .. }), "{outcome:?}");
     }

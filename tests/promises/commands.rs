@@ -80,7 +80,7 @@ impl World {
                 if let Err(rejection) = check_canaries(&self.servers.state, &job, self.now()) {
                     return Outcome::Rejected(rejection);
                 }
-                Kind::PutJob { job: Box::new(job), expected: None, message: String::new() }
+                Kind::PutJob { job: Box::new(job), expected: None, message: String::new(), found: Vec::new() }
             }
             Command::Scale { group, count } => {
                 Kind::ScaleJob { key, group: GROUPS[*group].into(), count: *count }

@@ -350,7 +350,7 @@ impl Sim {
         let stop_requested: BTreeSet<AllocId> = desired
             .desired
             .iter()
-            .filter(|(_, order)| matches!(order, DesiredStatus::Stop(_)))
+            .filter(|(_, order)| matches!(order, DesiredStatus::Stop(_) | DesiredStatus::Superseded))
             .map(|(id, _)| *id)
             .collect();
         let named: BTreeSet<AllocId> = desired.desired.keys().chain(&desired.released).copied().collect();
@@ -385,7 +385,7 @@ impl Sim {
             return;
         }
         for action in actions {
-            if let Action::Stop(id, _) = action {
+            if let Action::Stop(id, _) | Action::Kill(id) = action {
                 let result = self.invariants.explicit_stop.stop(
                     &self.state,
                     id,
@@ -421,6 +421,7 @@ impl Sim {
                 trace_line!(self, "n{} stops alloc {}", agent.machine, id.0);
                 self.stop_alloc(agent, id, delay)
             }
+            Action::Kill(id) => self.stop_alloc(agent, id, std::time::Duration::ZERO),
             Action::Release(id) => {
                 self.release_alloc(agent, id);
                 true

@@ -148,7 +148,12 @@ fn random_operation(
 ) -> Operation {
     let key = JobKey::new("default", name);
     let put = |job: &Job, expected| {
-        Operation::Job(Kind::PutJob { job: Box::new(job.clone()), expected, message: String::new() })
+        Operation::Job(Kind::PutJob {
+            job: Box::new(job.clone()),
+            expected,
+            message: String::new(),
+            found: Vec::new(),
+        })
     };
     let Some(job) = jobs.get_mut(name) else {
         let job = job(rng, key, machines);
@@ -199,7 +204,12 @@ fn deployment_operation(rng: &mut Rng, job: &mut Job, machines: usize) -> Operat
     Operation::Job(match rng.below(100) {
         0..=49 => {
             releases::release(rng, job);
-            Kind::PutJob { job: Box::new(job.clone()), expected: None, message: String::new() }
+            Kind::PutJob {
+                job: Box::new(job.clone()),
+                expected: None,
+                message: String::new(),
+                found: Vec::new(),
+            }
         }
         50..=74 => {
             let action = *rng.pick(&[Promote, Promote, Pause, Resume, Resume, Fail]);

@@ -68,7 +68,7 @@ impl Sim {
 }
 
 fn put(job: &Job) -> Kind {
-    Kind::PutJob { job: Box::new(job.clone()), expected: None, message: String::new() }
+    Kind::PutJob { job: Box::new(job.clone()), expected: None, message: String::new(), found: Vec::new() }
 }
 
 fn requests(rng: &mut Rng, job: &mut Job) -> Vec<Kind> {

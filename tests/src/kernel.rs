@@ -48,7 +48,12 @@ impl Kernel {
     /// Submits a job without scheduling it.
     pub fn submit(&mut self, job: Job) -> JobKey {
         let key = job.key.clone();
-        self.apply(Kind::PutJob { job: Box::new(job), expected: None, message: String::new() });
+        self.apply(Kind::PutJob {
+            job: Box::new(job),
+            expected: None,
+            message: String::new(),
+            found: Vec::new(),
+        });
         key
     }
 

@@ -99,7 +99,7 @@ node status                     | READ
 node cordon n                   | CLUSTER
 node uncordon n                 | CLUSTER
 node drain n                    | CLUSTER --deadline --no-deadline --force --cancel --detach --message --maintenance-timeout --move-volumes
-node drain n --move-volumes     | CLUSTER --deadline --no-deadline --message --maintenance-timeout --yes
+node drain n --move-volumes     | CLUSTER --deadline --no-deadline --message --maintenance-timeout --yes --detach
 node drain n --cancel           | CLUSTER
 node purge n                    | CLUSTER
 node stop-unknown n             | CLUSTER --job
@@ -112,10 +112,12 @@ volume release j                | JOB
 volume move j n                 | JOB --no-copy --yes --detach --timeout
 volume export j                 | CONNECTION --namespace --stop
 volume import j                 | JOB --replace
-volume restore j n              | JOB
+volume accept j                 | JOB --detach --timeout
+volume restore j n              | JOB --from --allow-empty
+volume restore j --from=f       | JOB --allow-empty --backup --yes --var --var-file --detach --timeout
 volume restore j --finish       | JOB --allow-empty --detach --timeout
 volume cancel j                 | JOB
-volume rm v                     | CLUSTER --node
+volume rm v                     | CLUSTER --node --yes
 operator settings               | READ
 operator settings get s         | READ
 operator settings set s=1       | CLUSTER

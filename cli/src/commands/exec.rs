@@ -17,8 +17,8 @@ use super::target::{self, TaskName};
 use crate::api_client::{self, Client, REQUEST_TIMEOUT, Servers, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
+use crate::output::Stderr;
 use crate::output::terminal::{self, RawMode};
-use crate::output::{Stderr, printable};
 
 /// Maximum bytes of standard input per message. This is the servers' limit.
 const INPUT_CHUNK_BYTES: usize = 64 << 10;
@@ -170,19 +170,11 @@ async fn open_one_off(servers: &Servers, args: &Args, global: &Global) -> Result
         v1::ExecStart { one_off: Some(options), ..start.clone() }
     };
     match open(servers, request(args.yes)).await {
-        Err(error) if error.kind == Kind::Conflict && is_confirmed(&error.message) => {
+        Err(error) if error.kind == Kind::Conflict && super::prompt::ask_to_continue(&error.message) => {
             open(servers, request(true)).await
         }
         opened => opened,
     }
-}
-
-pub(super) fn is_confirmed(question: &str) -> bool {
-    let mut answer = String::new();
-    io::stdin().is_terminal()
-        && write!(io::stderr(), "{}; continue? [y/N] ", printable(question)).is_ok()
-        && io::stdin().read_line(&mut answer).is_ok()
-        && matches!(answer.trim(), "y" | "yes")
 }
 
 /// Prints the notices that precede the start of a one-off task. Returns its result if it does not start.

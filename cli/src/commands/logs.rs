@@ -39,7 +39,7 @@ allocations, and its --tail counts the matches of all tasks together.
 Exits with code 1 if some logs could not be read. --json prints one JSON
 document per line.";
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Job, service (shop/api) or allocation (web.0, shop.api.0 or ID prefix) [default: search all jobs]

@@ -26,6 +26,7 @@ mod members;
 mod node;
 mod operator;
 mod plan;
+mod prompt;
 mod rebalance;
 mod registrator;
 mod restart;

@@ -482,6 +482,7 @@ fn node_status_lists_nodes_or_shows_one() {
     let mut registered = event(3, 0, Severity::Info, "node n1 registered");
     registered.time = three_minutes_ago();
     let status = NodeStatus {
+        evacuation: None,
         node: node("n1", Liveness::Up),
         running: vec![healthy("web", 0), alloc("web", 1, AllocState::Running)],
         waiting: vec![],

@@ -38,6 +38,7 @@ fn drain_is_followed_until_complete() {
     let reply = || written(true, 0, 11);
     let drained = NodeView { drain: Some(drain("drained", 0)), ..node("n1", Liveness::Up) };
     let status = NodeStatus {
+        evacuation: None,
         node: drained.clone(),
         running: vec![],
         waiting: vec![],
@@ -95,6 +96,7 @@ fn drain_is_followed_until_complete() {
 fn following_a_canceled_drain_fails() {
     let reply = written(true, 0, 11);
     let status = NodeStatus {
+        evacuation: None,
         node: node("n1", Liveness::Up),
         running: vec![],
         waiting: vec![],

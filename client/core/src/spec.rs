@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey, JobVersion};
-use proto::model::{AllocOrigin, Group, JOB_UIDS, JobType};
+use proto::model::{AllocOrigin, DataIds, Group, JOB_UIDS, JobType};
 use proto::time::{Timestamp, millis};
-use proto::wire::{BadMessage, job, v1};
+use proto::wire::{BadMessage, job, status, v1};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,9 @@ pub struct Spec {
     pub dependencies: BTreeSet<String>,
     /// Host ports by name. The agent chooses them (see [`crate::ports`]), so they are not part of an assignment.
     pub ports: BTreeMap<String, u16>,
+    /// The data that the volumes must hold. The agent adds the volumes that the servers do not know yet.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub data: DataIds,
     /// Limits how long the allocation may run without contact with the servers. `None` means no limit.
     pub fence: Option<Fence>,
     /// Whether the agent only prepares the allocation. See [`crate::hold`].
@@ -109,6 +112,7 @@ impl Spec {
         if !self.same_slot(newer) {
             return;
         }
+        self.data.extend(newer.data.clone());
         if self.hold {
             (self.hold, self.fence) = (newer.hold, newer.fence);
         }
@@ -139,6 +143,7 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
             scheduled_at_ms: run.scheduled_at.0,
             parameters: run.parameters.clone(),
         }),
+        data: status::data_to_wire(&spec.data),
         dependencies: spec.dependencies.iter().cloned().collect(),
     }
 }
@@ -168,6 +173,7 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
         group,
         dependencies: spec.dependencies.into_iter().collect(),
         ports: BTreeMap::new(),
+        data: status::data_from_wire(spec.data),
         one_off: None,
     };
     if !spec.has_valid_tasks() {

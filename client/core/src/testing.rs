@@ -27,6 +27,7 @@ pub fn spec(kind: JobType, tasks: &[&str]) -> Spec {
         dependencies: Default::default(),
         uid: None,
         run: None,
+        data: Default::default(),
         one_off: None,
         hold: false,
     }

@@ -16,6 +16,8 @@ pub struct Container {
     pub label: String,
     pub publish: Vec<Publish>,
     pub volumes: Vec<DockerVolume>,
+    /// The volumes that have held data, so that an empty one must not take their place.
+    pub volumes_with_data: Vec<String>,
     /// The slot that keeps the container's anonymous volumes. `None` if they are removed with the container.
     pub slot: Option<Slot>,
     /// Whether other containers of the allocation must resolve this one by name, which requires a dedicated

@@ -3,6 +3,7 @@
 //! Monitors publish their results to [`Observations`], and the session reports every change to the servers.
 
 pub mod conditions;
+pub mod data_mark;
 pub mod disk_usage;
 pub mod external_services;
 pub mod fingerprint;

@@ -14,9 +14,9 @@ use tar::{EntryType, Header};
 use tokio_util::sync::CancellationToken;
 
 use super::tree::{
-    BLOCK, Entry, Inode, Kind, Root, SELINUX_LABEL, STAGING, Writer, at, check_canceled, is_sparse,
-    set_attributes, write_block,
+    BLOCK, Entry, Inode, Kind, Root, Writer, at, check_canceled, is_sparse, set_attributes, write_block,
 };
+use crate::node::data_mark::STAGING;
 
 /// The prefixes of the PAX records with extended attributes. GNU tar knows the first. The second has Base64 values, and
 /// is used for a value with a newline, which the `tar` crate cannot read otherwise.
@@ -100,7 +100,7 @@ impl Staged {
         fs::DirBuilder::new().mode(0o700).create(volume.path().join(STAGING))?;
         let staged = Self(Root { parent: volume, name: STAGING.into() });
         // They stay in force if the archive has no entry for its root.
-        copy_attributes(&staged.0.parent, &staged.0.inode()?)?;
+        staged.0.parent.copy_attributes_to(&staged.0.inode()?)?;
         let (mut writer, limit) = (Writer::new(&staged.0, false), Cell::new(MAX_HEADER_BYTES));
         for member in tar::Archive::new(Input { input: &mut input, limit: &limit }).entries()? {
             let mut member = member.map_err(|error| {
@@ -110,7 +110,7 @@ impl Staged {
             let context = at(member.path()?.into_owned());
             if member.header().entry_type() != EntryType::XGlobalHeader {
                 let entry = read_entry(&mut member).map_err(&context)?;
-                missing_grant.map_or(Ok(()), |grant| check_unprivileged(&entry, grant)).map_err(&context)?;
+                entry.check_allowed(missing_grant).map_err(&context)?;
                 limit.set(u64::MAX);
                 writer.put(entry, |file| fill(file, &mut member, cancel)).map_err(context)?;
             }
@@ -129,7 +129,8 @@ impl Staged {
     pub(super) fn commit(self) -> io::Result<()> {
         let (volume, staged) = (&self.0.parent, self.0.inode()?);
         let attributes = staged.entry(Path::new(""), &staged.metadata()?)?;
-        volume.names(true)?.iter().try_for_each(|name| remove_tree(&volume.path().join(name)))?;
+        volume.unmark()?;
+        volume.clear()?;
         for name in staged.names(true)? {
             fs::rename(staged.path().join(&name), volume.path().join(&name))?;
         }
@@ -217,23 +218,7 @@ fn read_entry(member: &mut tar::Entry<'_, impl Read>) -> io::Result<Entry> {
             ));
         }
     }
-    entry.xattrs.remove(SELINUX_LABEL);
     Ok(entry)
-}
-
-fn check_unprivileged(entry: &Entry, grant: &str) -> io::Result<()> {
-    let is_harmless = |name: &Vec<u8>| name.starts_with(b"user.") || name.starts_with(b"system.posix_acl_");
-    let what = match entry.kind {
-        Kind::Device { .. } => "a device",
-        _ if entry.kind != Kind::Directory && entry.mode & 0o6000 != 0 => {
-            "a set-user-ID or set-group-ID file"
-        }
-        _ if !entry.xattrs.keys().all(is_harmless) => {
-            "a file with capabilities or other privileged attributes"
-        }
-        _ => return Ok(()),
-    };
-    Err(io::Error::other(format!("importing {what} needs `{grant}` in the node's agent.yml")))
 }
 
 fn fill(file: &File, member: &mut tar::Entry<'_, impl Read>, cancel: &CancellationToken) -> io::Result<()> {
@@ -246,10 +231,6 @@ fn fill(file: &File, member: &mut tar::Entry<'_, impl Read>, cancel: &Cancellati
         write_block(file, offset, &block, is_sparse)?;
     }
     Ok(())
-}
-
-fn copy_attributes(from: &Inode, to: &Inode) -> io::Result<()> {
-    from.entry(Path::new(""), &from.metadata()?)?.map_or(Ok(()), |entry| set_attributes(to, &entry))
 }
 
 fn check_directory(volume: &Inode) -> io::Result<()> {

@@ -99,9 +99,12 @@ impl Work {
             self.check_unused(true)?;
             let root = exists.then(|| self.prepare(volume, &labels)).transpose()?;
             if let Some(root) = &root {
-                // Otherwise the last pass would wait for all earlier ones to reach the disk.
-                root.parent.find(&root.name)?.map_or(Ok(()), |_| root.inode()?.sync_file_system())?;
-                mirror::receive_tree(root, &mut link).map_err(&context)?;
+                if root.parent.find(&root.name)?.is_some() {
+                    root.inode()?.unmark()?;
+                    // Otherwise the last pass would wait for all earlier ones to reach the disk.
+                    root.inode()?.sync_file_system()?;
+                }
+                mirror::receive_tree(root, &mut link, self.missing_grant().as_deref()).map_err(&context)?;
                 if pass == Pass::Last {
                     root.inode()?.sync_file_system()?;
                 }

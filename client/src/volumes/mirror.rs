@@ -127,12 +127,17 @@ fn send_file(
     send(link, &FileMessage::End)
 }
 
-pub(super) fn receive_tree(root: &Root, link: &mut (impl Read + Write)) -> io::Result<()> {
+pub(super) fn receive_tree(
+    root: &Root,
+    link: &mut (impl Read + Write),
+    missing_grant: Option<&str>,
+) -> io::Result<()> {
     let (mut writer, mut buffer) = (Writer::new(root, true), vec![0; BLOCK]);
     loop {
         match receive(link)? {
             TreeMessage::Entry(entry) => {
                 let context = at(entry.path.clone());
+                entry.check_allowed(missing_grant).map_err(&context)?;
                 writer.put(entry, |file| receive_file(file, link, &mut buffer)).map_err(context)?;
             }
             TreeMessage::Unchanged(path) => drop(writer.keep(&path)?),

@@ -1,9 +1,11 @@
 //! Copies, archives, measures and deletes the data of volumes for the leader. Each request runs on a thread of its own.
 
 mod archive;
+mod aside;
 mod copy;
 mod mirror;
 mod place;
+mod probe;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -15,13 +17,14 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use pki::tls::{Credentials, PeerTls};
-use proto::model::Permission;
+use proto::model::{Permission, Volume};
 use proto::volumes::{Operation, Request};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::runner::allocs::manager;
+use crate::runner::tasks::data::Location;
 use crate::runner::tasks::node_settings::NodeSettings;
 use crate::runner::tasks::perform::Context;
 
@@ -134,18 +137,43 @@ impl Work {
 
     fn run(&self, input: Input) -> Result<(), Failure> {
         let Request { volumes, operation, .. } = &self.request;
-        let writes = matches!(operation, Operation::Remove | Operation::Receive(_) | Operation::Import);
+        let writes = matches!(
+            operation,
+            Operation::Remove
+                | Operation::Receive(_)
+                | Operation::Import
+                | Operation::SetAside(_)
+                | Operation::PutBack(_)
+                | Operation::CopyBack(_)
+        );
         let _locks = writes.then(|| self.wait(self.lock())).transpose()?;
-        if writes || matches!(operation, Operation::Export { is_stopped: true }) {
+        // A writer that has prevented `SetAside` must not prevent the `PutBack` that then has nothing to do.
+        let must_be_unused = writes && !matches!(operation, Operation::PutBack(_));
+        if must_be_unused || matches!(operation, Operation::Export { is_stopped: true }) {
             self.check_unused(true)?;
         }
         let only = || volumes.first().ok_or(io::Error::from(io::ErrorKind::InvalidInput));
         match *operation {
             Operation::Measure => self.measure(),
-            Operation::Inspect => {
-                self.reply(&volumes.iter().map(|it| self.inspect(it)).collect::<io::Result<Vec<_>>>()?)?
+            Operation::Inspect => self.reply_for_each(|volume| self.inspect(volume))?,
+            Operation::Find => self.reply_for_each(|volume| Ok(self.has_path(volume)))?,
+            Operation::Examine => self.reply_for_each(|volume| self.location(volume)?.examine())?,
+            Operation::Mark(flag) => self.reply_for_each(|volume| self.location(volume)?.mark(flag))?,
+            Operation::Probe(number) => self.probe(number, input)?,
+            Operation::FindProbe(number) => self.reply(&self.finds_probe(number)?)?,
+            Operation::SetAside(ref tag) => self.reply_for_each(|volume| {
+                let root = self.create(volume)?;
+                self.aside(volume, tag)?.take(&root, &self.cancel)
+            })?,
+            Operation::PutBack(ref tag) => {
+                volumes.iter().try_for_each(|volume| self.put_back(volume, tag))?
             }
-            Operation::Find => self.reply(&volumes.iter().map(|it| self.has_path(it)).collect::<Vec<_>>())?,
+            Operation::CopyBack(ref tag) => {
+                self.aside(only()?, tag)?.copy_to(&self.create(only()?)?, &self.cancel)?
+            }
+            Operation::RemoveAside(ref tag) => {
+                volumes.iter().try_for_each(|volume| self.aside(volume, tag)?.remove())?
+            }
             Operation::Create => volumes.iter().try_for_each(|it| self.create(it).map(drop))?,
             Operation::Remove => volumes.iter().try_for_each(|it| self.remove(it))?,
             Operation::Receive(ticket) => self.receive(ticket)?,
@@ -156,8 +184,7 @@ impl Work {
                 archive::export(&root, &mut BufWriter::with_capacity(CHUNK_BYTES, self), &self.cancel)?;
             }
             Operation::Import => {
-                let grant = (!self.settings.users.allow_root)
-                    .then(|| Permission::Root.setting(&self.request.namespace));
+                let grant = self.missing_grant();
                 let (root, input) = (self.create(only()?)?, Reader(input, Bytes::new()));
                 let staged = archive::Staged::unpack(&root, input, grant.as_deref(), &self.cancel)?;
                 self.check_unused(true)?;
@@ -165,6 +192,19 @@ impl Work {
             }
         }
         Ok(())
+    }
+
+    fn reply_for_each<T: serde::Serialize>(&self, work: impl Fn(&Volume) -> io::Result<T>) -> io::Result<()> {
+        self.reply(&self.request.volumes.iter().map(work).collect::<io::Result<Vec<T>>>()?)
+    }
+
+    fn location(&self, volume: &Volume) -> io::Result<Location> {
+        self.wait(Location::find(&self.node.tasks, &self.request.namespace, volume))
+    }
+
+    /// Returns the setting that privileged files would need, or `None` if the namespace has it.
+    fn missing_grant(&self) -> Option<String> {
+        (!self.settings.users.allow_root).then(|| Permission::Root.setting(&self.request.namespace))
     }
 
     fn measure(&self) {

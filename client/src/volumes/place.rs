@@ -10,6 +10,7 @@ use proto::model::{Volume, VolumeSource};
 use proto::volumes::{Inspection, Request};
 
 use super::Work;
+use super::aside::Aside;
 use super::tree::{Kind, Root, at, available};
 use crate::drivers::docker::volume_data::{VolumeData, VolumeLabels};
 use crate::runner::allocs::foreign_writers;
@@ -59,6 +60,28 @@ impl Work {
         Ok(Place { path, labels })
     }
 
+    /// Returns the place for the data that a restore takes out of a volume.
+    pub(super) fn aside(&self, volume: &Volume, tag: &str) -> io::Result<Aside> {
+        let Place { path, .. } = self.locate(volume)?;
+        let name = volume.source.name();
+
+        // Removing a Docker volume deletes its whole directory, so the old copy must be outside of it.
+        if volume.is_docker() && path.ends_with(format!("volumes/{name}/_data")) {
+            let docker_root = path.ancestors().nth(3).ok_or(ErrorKind::InvalidInput)?;
+            return Aside::beside(&docker_root.join(name), tag);
+        }
+        Aside::beside(&path, tag)
+    }
+
+    pub(super) fn put_back(&self, volume: &Volume, tag: &str) -> io::Result<()> {
+        let aside = match self.aside(volume, tag) {
+            // Nothing can have been set aside there.
+            Err(error) if super::aside::is_inaccessible(&error) => return Ok(()),
+            aside => aside?,
+        };
+        aside.put_back(|| self.check_unused(true).and_then(|()| self.create(volume)), &self.cancel)
+    }
+
     pub(super) fn has_path(&self, volume: &Volume) -> bool {
         permitted("", Path::new(volume.source.name()), &self.settings.volumes).is_ok_and(|path| path.exists())
     }
@@ -69,7 +92,11 @@ impl Work {
         let (device, available) = (nearest.metadata()?.dev(), available(&rustix::fs::statvfs(nearest)?));
         let mut found = Inspection { device, available, ..Inspection::default() };
         let Some(root) = place.existing().map_err(&context)? else { return Ok(found) };
+        let grant = self.missing_grant();
         let walked = root.walk(&self.cancel, |entry, _, meta| {
+            if let Err(error) = entry.check_allowed(grant.as_deref()) {
+                found.forbidden.get_or_insert_with(|| at(&entry.path)(error).to_string());
+            }
             found.has_data |= !entry.path.is_empty() || matches!(entry.kind, Kind::File(1..));
             found.bytes += if matches!(entry.kind, Kind::HardLink(_)) { 0 } else { meta.blocks() * 512 };
             Ok(())
@@ -111,7 +138,8 @@ impl Work {
         // Docker leaves the data of a volume that binds a path.
         match root.parent.find(&root.name)? {
             Some(dir) if dir.metadata()?.is_dir() => {
-                dir.names(true)?.iter().try_for_each(|name| remove_tree(&dir.path().join(name)))
+                dir.unmark()?;
+                dir.clear()
             }
             _ => remove_tree(&root.parent.path().join(&root.name)),
         }

@@ -39,7 +39,7 @@ impl Rig {
     fn pass(&self, sender: &mut Sender, from: &str, to: &str) -> usize {
         let ((mut near, mut far), mut read) = (UnixStream::pair().unwrap(), 0);
         std::thread::scope(|scope| {
-            scope.spawn(move || receive_tree(&self.root(to), &mut far).unwrap());
+            scope.spawn(move || receive_tree(&self.root(to), &mut far, None).unwrap());
             let sent =
                 sender.send(&self.root(from), &mut near, (true, &CancellationToken::new()), &mut |bytes| {
                     read += bytes

@@ -388,11 +388,18 @@ operations! {
         }
     }
 
+    /// Let a job or slot start on the data that its volumes hold now, and describe that data
+    AcceptVolume -> Vec<String>, Needs(Submit), LeaderWrite, post "/v1/volumes/{target}/accept" {
+        path { target: String }
+        query { namespace: String }
+        body {}
+    }
+
     /// Start to copy the volumes of a job or slot to another node, and to move it there
-    CopyVolume -> TransferView, Needs(Exec), LeaderWrite {
+    CopyVolume -> TransferView, Needs(Exec), LeaderWrite, post "/v1/volumes/{target}/copy" {
+        path { target: String }
+        query { namespace: String }
         body {
-            namespace: String,
-            target: String,
             /// If empty, the servers choose a node.
             #[serde(default)] node: String,
             /// Whether an old copy on that node may be replaced.
@@ -400,32 +407,55 @@ operations! {
         }
     }
 
-    /// Bind a job or slot to empty volumes on a node, and keep it from starting until they are restored
-    RestoreVolume -> TransferView, Needs(Exec), LeaderWrite {
-        body { namespace: String, target: String, node: String }
+    /// Start to restore the volumes of a job or slot. The data that they hold stays as an old copy
+    RestoreVolume -> TransferView, Needs(Exec), LeaderWrite, post "/v1/volumes/{target}/restore" {
+        path { target: String }
+        query { namespace: String }
+        body + request_id {
+            /// If empty, the volumes stay on their node if that is up. Otherwise the servers choose a node.
+            #[serde(default)] node: String,
+            /// The parameterized job that fills the volumes. Without this or `old_copy`, the volumes wait for an
+            /// import, and for the request that finishes the restore.
+            job: Option<String>,
+            /// The parameters for the run of `job`.
+            #[serde(default)] parameters: BTreeMap<String, String>,
+            /// The data that an earlier restore has replaced, by its name in the list of volumes.
+            old_copy: Option<String>,
+            /// Whether the job may start although a volume is empty afterward.
+            #[serde(default)] allow_empty: bool,
+            /// Only check and describe the restore.
+            #[serde(default)] dry_run: bool,
+        }
     }
 
-    /// Let a job start on its restored volumes
-    FinishRestore -> TransferView, Needs(Exec), LeaderWrite {
-        body { namespace: String, target: String, #[serde(default)] allow_empty: bool }
+    /// Let a job start on the volumes that were filled by imports or by hand
+    FinishRestore -> TransferView, Needs(Exec), LeaderWrite, post "/v1/volumes/{target}/finish" {
+        path { target: String }
+        query { namespace: String }
+        body { #[serde(default)] allow_empty: bool }
     }
 
     /// Cancel a move, an export or a restore of a job's volumes
-    CancelTransfer -> TransferView, Needs(Exec), LeaderWrite {
-        body { namespace: String, target: String }
+    CancelTransfer -> TransferView, Needs(Exec), LeaderWrite, post "/v1/volumes/{target}/cancel" {
+        path { target: String }
+        query { namespace: String }
+        body {}
     }
 
     /// Get the latest move, export or restore of a job's volumes
-    GetTransfer -> TransferView, Needs(Read), LeaderRead {
-        body { namespace: String, target: String }
+    GetTransfer -> TransferView, Needs(Read), LeaderRead, get "/v1/volumes/{target}/transfer" {
+        path { target: String }
+        query { namespace: String }
     }
 
     /// Delete a Docker volume or an old copy with its data, and return the name of its node
-    RemoveVolume -> String, Needs(Operator), LeaderWrite {
+    RemoveVolume -> String, Needs(Operator), LeaderWrite, post "/v1/volumes/remove" {
         body {
             name: String,
             /// May be omitted if the volume bindings name exactly one node, or the cluster has one node.
             #[serde(default)] node: String,
+            /// Whether the volume may be the last copy of its data.
+            #[serde(default)] last_copy: bool,
         }
     }
 }

@@ -77,6 +77,10 @@ operations! {
             /// How long the drained node and the jobs that wait for it raise no alerts. Defaults to the setting
             /// `maintenance_timeout`.
             maintenance_timeout_ms: Option<u64>,
+            /// First moves all local volumes and their jobs to other nodes. The deadline counts from the last move.
+            #[serde(default)] move_volumes: bool,
+            /// Whether those moves may replace old copies of the volumes.
+            #[serde(default)] replace: bool,
             /// A comment that is stored with the drain.
             #[serde(default)] message: String,
         }

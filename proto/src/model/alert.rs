@@ -121,6 +121,8 @@ kinds! {
     ChannelDown = "channel_down", Critical;
     /// A container that minijob did not start can write to a job's volume.
     ForeignWriter = "foreign_writer", Critical;
+    /// A task cannot start, because one of its volumes is missing or holds other data than before.
+    DataMissing = "data_missing", Critical;
 }
 
 impl AlertKind {

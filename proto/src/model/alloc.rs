@@ -297,6 +297,8 @@ pub struct AllocStatus {
     /// Host ports by name, including the dynamic ones that the agent chose. A port that is missing here keeps
     /// its last reported number.
     pub ports: BTreeMap<String, u16>,
+    /// The data in the volumes on which the tasks run.
+    pub data: super::DataIds,
     /// Present only in a registration.
     pub origin: Option<Box<AllocOrigin>>,
 }
@@ -327,7 +329,7 @@ impl AllocOrigin {
 impl AllocStatus {
     #[must_use]
     pub const fn new(id: AllocId, seq: u64, state: AllocState, tasks: Vec<TaskStatus>) -> Self {
-        Self { id, seq, state, tasks, ports: BTreeMap::new(), origin: None }
+        Self { id, seq, state, tasks, ports: BTreeMap::new(), data: BTreeMap::new(), origin: None }
     }
 }
 

@@ -18,6 +18,8 @@ pub struct Volume {
     /// Whether the data is the same on all nodes or is disposable, so that an allocation may start on any
     /// node that has the volume.
     pub shared: bool,
+    /// Whether several allocations of the group may write to the same data at once.
+    pub multi_writer: bool,
     /// Whether the agent creates a missing host path as a directory, within its `allow_paths`.
     pub create: bool,
     /// How a Docker volume is created.
@@ -45,6 +47,7 @@ impl Volume {
             read_only: matches!(source, VolumeSource::Of { restore: false, .. }),
             source,
             shared: false,
+            multi_writer: false,
             create: false,
             docker: DockerVolumeOptions::default(),
         }

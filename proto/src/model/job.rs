@@ -279,6 +279,20 @@ impl Group {
         volumes.filter(|volume| !volume.read_only && (!volume.shared || self.has_fence()))
     }
 
+    /// Returns whether two slots on one node would corrupt each other's data. A group that is pinned to a node, or
+    /// that starts a replacement first, shares its volumes on purpose.
+    #[must_use]
+    pub fn needs_node_per_slot(&self) -> bool {
+        let is_private = |volume: &Volume| {
+            let is_data = !crate::fs::is_system_path(volume.source.name().as_ref());
+            is_data && !volume.shared && !volume.multi_writer && volume.source.owner().is_none()
+        };
+        self.kind == JobType::Service
+            && self.placement.node.is_none()
+            && self.update.order != Some(super::Order::StartFirst)
+            && self.exclusive_volumes().any(is_private)
+    }
+
     /// Returns whether one of the [exclusive volumes](Self::exclusive_volumes) overlaps `source`.
     #[must_use]
     pub fn writes_to(&self, source: &VolumeSource) -> bool {

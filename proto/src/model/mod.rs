@@ -8,6 +8,7 @@ mod anonymous_volume;
 mod artifact;
 mod check_result;
 mod container;
+mod data;
 pub mod dependency;
 mod docker_access;
 mod event;
@@ -54,6 +55,7 @@ pub use anonymous_volume::{
 pub use artifact::{Artifact, ArtifactFormat, ArtifactHeader};
 pub use check_result::{CheckResult, CheckStatus};
 pub use container::{Auth, Container, Healthcheck, LocalImage, Logging, Network, Pull};
+pub use data::{DataContent, DataFault, DataFlag, DataId, DataIds, DataState};
 pub use dependency::{Condition, Dependency};
 pub use docker_access::cpu_shares;
 pub use event::{Event, EventKind, Severity, Subject, SubjectJob};

@@ -23,6 +23,10 @@ pub struct NodeStatus {
     /// The groups that hold up the node's drain.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub drain_blockers: Vec<DrainBlocker>,
+    /// The progress of the moves that precede a drain with `move_volumes`. If one fails, the node gets the condition
+    /// [`NodeStatus::DRAIN_FAILED`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evacuation: Option<String>,
     /// Monitored external services and node conditions. Those that are down come first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub monitored: Vec<MonitoredResource>,
@@ -30,6 +34,10 @@ pub struct NodeStatus {
     pub events: Vec<Event>,
     /// The state revision that this document reflects.
     pub revision: Revision,
+}
+
+impl NodeStatus {
+    pub const DRAIN_FAILED: &str = "drain-failed";
 }
 
 /// The CPU and memory of a node's host, including the programs that minijob does not run.
@@ -80,7 +88,8 @@ pub struct VolumeView {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sizes: BTreeMap<String, u64>,
     /// `used`, `pending` if the slot is waiting for the node, `idle` between the runs of a job, `moving`, `exporting`,
-    /// `restoring`, or `released` if nothing currently uses the data. Data that no slot is bound to is an `old copy`,
+    /// `restoring`, `missing` if a volume has lost its data, or
+    /// `released` if nothing currently uses the data. Data that no slot is bound to is an `old copy`,
     /// an `incomplete copy`, or `purged` with its job.
     pub state: String,
 }
@@ -103,7 +112,8 @@ pub struct TransferView {
     pub volumes: Vec<String>,
     /// The allocations that use the volumes, such as `db.0`.
     pub slots: Vec<String>,
-    /// `checking`, `copying`, `waiting`, `switching`, `exporting`, `restoring`, `importing`, `done` or `failed`.
+    /// `checking`, `copying`, `waiting`, `switching`, `exporting`, `emptying`, `restoring`, `importing`,
+    /// `reverting`, `done` or `failed`. A dry run returns `planned`.
     pub phase: String,
     /// The progress, the result, or the cause of the failure.
     pub message: String,

@@ -1,5 +1,6 @@
 //! Conversions between `status.proto` and [`crate::model::AllocStatus`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use prost::Message as _;
@@ -10,8 +11,8 @@ use super::v1::volume_source::Source;
 use super::{BadMessage, v1};
 use crate::ids::{AllocId, JobKey, JobVersion};
 use crate::model::{
-    AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, Oom, OomKills, TaskExit,
-    TaskPhase, TaskStatus, VolumeSource,
+    AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, DataId, DataIds, ExitReason, Oom,
+    OomKills, TaskExit, TaskPhase, TaskStatus, VolumeSource,
 };
 use crate::names::is_name;
 use crate::time::{Timestamp, millis};
@@ -31,6 +32,7 @@ pub fn to_wire(status: &AllocStatus) -> v1::AllocStatus {
         state: state_to_wire(status.state).into(),
         tasks: status.tasks.iter().map(task_to_wire).collect(),
         ports: status.ports.iter().map(|(name, port)| (name.clone(), u32::from(*port))).collect(),
+        data: data_to_wire(&status.data),
         origin: status.origin.as_deref().map(origin_to_wire),
     }
 }
@@ -47,8 +49,21 @@ pub fn from_wire(status: v1::AllocStatus) -> Result<AllocStatus, BadMessage> {
         state: state_from_wire(status.state)?,
         tasks: status.tasks.into_iter().map(task_from_wire).collect::<Result<_, _>>()?,
         ports: status.ports.into_iter().map(port).collect::<Result<_, BadMessage>>()?,
+        data: data_from_wire(status.data),
         origin: status.origin.map(origin_from_wire).transpose()?.map(Box::new),
     })
+}
+
+#[must_use]
+pub fn data_to_wire(ids: &DataIds) -> BTreeMap<String, v1::DataId> {
+    let convert = |id: &DataId| v1::DataId { mark: id.mark, file_system: id.file_system };
+    ids.iter().map(|(name, id)| (name.clone(), convert(id))).collect()
+}
+
+#[must_use]
+pub fn data_from_wire(ids: BTreeMap<String, v1::DataId>) -> DataIds {
+    let convert = |id: v1::DataId| DataId { mark: id.mark, file_system: id.file_system };
+    ids.into_iter().map(|(name, id)| (name, convert(id))).collect()
 }
 
 fn origin_to_wire(origin: &AllocOrigin) -> v1::AllocOrigin {

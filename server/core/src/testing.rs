@@ -122,7 +122,13 @@ impl World {
     }
 
     pub fn put(&mut self, job: Job) -> Outcome {
-        self.apply(Kind::PutJob { job: Box::new(job), expected: None, message: String::new() }).outcome
+        self.apply(Kind::PutJob {
+            job: Box::new(job),
+            expected: None,
+            message: String::new(),
+            found: Vec::new(),
+        })
+        .outcome
     }
 
     /// Runs the scheduler on all jobs and returns the plan.

@@ -110,7 +110,12 @@ impl World {
     }
 
     pub(crate) fn put(&mut self, job: &Job) {
-        self.apply(Kind::PutJob { job: Box::new(job.clone()), expected: None, message: String::new() });
+        self.apply(Kind::PutJob {
+            job: Box::new(job.clone()),
+            expected: None,
+            message: String::new(),
+            found: Vec::new(),
+        });
     }
 
     pub(crate) fn stop(&mut self, name: &str) {

@@ -8,8 +8,10 @@ use proto::model::Volume;
 use proto::volumes::{Operation, Request};
 use proto::wire::v1::{self, exec_end, exec_input, exec_output};
 use serde::de::DeserializeOwned;
+use server_core::state::State;
 use tokio::sync::mpsc;
 
+use super::RETRY_INTERVAL;
 use crate::cluster::Cluster;
 use crate::sessions::{ExecChannels, Hub};
 
@@ -30,6 +32,11 @@ pub struct Running {
 }
 
 impl Agents {
+    #[must_use]
+    pub fn in_namespace(&self, namespace: &str) -> Self {
+        Self { namespace: namespace.to_owned(), ..self.clone() }
+    }
+
     pub async fn start(
         &self,
         node: NodeId,
@@ -62,6 +69,19 @@ impl Agents {
         Ok(Running { node: self.name(node), input, output })
     }
 
+    /// Waits until the state has what `find` looks for.
+    pub(super) async fn until<T>(&self, find: impl Fn(&State) -> Option<T>) -> T {
+        let mut state = self.cluster.snapshot();
+        loop {
+            if let Some(found) = find(&state) {
+                return found;
+            }
+            state = self.cluster.wait_for(state.revision, RETRY_INTERVAL).await;
+            // A stopped cluster returns at once.
+            tokio::task::yield_now().await;
+        }
+    }
+
     pub fn name(&self, node: NodeId) -> String {
         self.cluster.snapshot().node_name(node)
     }
@@ -90,6 +110,14 @@ impl Running {
     pub(super) async fn reply<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
         let reply = encoding::decode(&self.next().await?.unwrap_or_default());
         reply.map_err(|error| Error::internal(format!("cannot decode the reply of {}: {error}", self.node)))
+    }
+
+    /// Ends standard input, and waits until the agent has finished.
+    pub(super) async fn close(mut self) -> Result<(), Error> {
+        let kind = Some(exec_input::Kind::StdinEnd(v1::StdinEnd {}));
+        // If the connection is gone, `next` reports that.
+        self.input.send(Ok(v1::ExecInput { kind })).await.ok();
+        self.next().await.map(drop)
     }
 
     /// If this fails, [`Self::next`] has the cause.

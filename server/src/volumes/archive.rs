@@ -3,7 +3,7 @@
 use std::slice::from_ref;
 
 use proto::error::{Error, Kind};
-use proto::model::Volume;
+use proto::model::{DataIds, Volume};
 use proto::volumes::{Inspection, Operation};
 use proto::wire::v1::{self, exec_end, exec_input, exec_output};
 use server_core::state::volumes::{Step, Writer};
@@ -51,6 +51,8 @@ impl Driver {
     }
 
     async fn export(&self, volume: &Volume, stop: bool, client: &Client) -> Result<(), Error> {
+        self.agents.verify(&self.key, self.transfer.to, from_ref(volume)).await?;
+
         let state = self.agents.cluster.snapshot();
         if let Some(user) = self.user(&state, |_| true) {
             if stop && state.nodes.get(&self.transfer.to).is_none_or(|node| !node.is_schedulable()) {
@@ -89,7 +91,7 @@ impl Driver {
             return work.await;
         }
         self.step(Step::Begin(self.transfer.clone())).await?;
-        self.conclude(self.unless_interrupted(work).await).await
+        self.conclude(self.unless_interrupted(work).await.map(|()| DataIds::new())).await
     }
 
     async fn import(
@@ -100,7 +102,11 @@ impl Driver {
     ) -> Result<(), Error> {
         if !is_restoring {
             self.step(Step::Begin(self.transfer.clone())).await?;
-            return self.conclude(self.fill(volume, replace, client).await).await;
+            let filled = async {
+                self.fill(volume, replace, client).await?;
+                self.agents.mark(self.transfer.to, from_ref(volume)).await
+            };
+            return self.conclude(filled.await).await;
         }
         self.fill(volume, replace, client).await?;
         let notice = format!(

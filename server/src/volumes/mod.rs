@@ -1,18 +1,25 @@
-//! Carries out moves, exports and imports of volumes on the leader. See `docs/design/volumes.md`.
+//! Carries out the operations on the data of volumes on the leader. See `docs/design/volumes.md`.
 //!
-//! Each runs as a task that outlives its client. A change of the leader ends the transfer in the state, and so the task.
+//! Each runs as a task that outlives its client. A change of the leader ends a move, an export or an import. The next
+//! leader continues a restore and the moves of a drain.
 
 mod agents;
 mod archive;
+mod copies;
+mod evacuation;
 mod moving;
+mod procedures;
+mod restore;
 
 use std::time::Duration;
 
 pub use agents::Agents;
+pub use moving::check_idle;
+pub use procedures::run;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::JobKey;
-use proto::model::Group;
-use server_core::state::volumes::{Step, Transfer};
+use proto::model::{DataIds, Group};
+use server_core::state::volumes::{Phase, Step, Transfer};
 use server_core::state::{Kind, Outcome, State};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,11 +49,14 @@ impl Driver {
     }
 
     /// Runs `work` unless the transfer ends or loses one of its nodes first.
-    async fn unless_interrupted(&self, work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+    async fn unless_interrupted<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let mut epochs = self.agents.cluster.leader_epochs();
-        let obstacle = self.until(|state| {
+        let is_reverting = |transfer: &Transfer| transfer.phase == Phase::Reverting;
+        let obstacle = self.agents.until(|state| {
             let active = state.jobs.get(&self.key).and_then(|record| record.active_transfer());
-            let Some(active) = active.filter(|it| it.id == self.transfer.id) else {
+            let Some(active) = active
+                .filter(|it| it.id == self.transfer.id && is_reverting(it) == is_reverting(&self.transfer))
+            else {
                 return Some("the operation was canceled".to_owned());
             };
             let mut nodes = std::iter::once(active.to).chain(active.phase.is_move().then_some(active.from));
@@ -62,10 +72,8 @@ impl Driver {
     }
 
     /// Finishes the transfer after a success, and otherwise returns the job to its data.
-    async fn conclude(&self, mut result: Result<(), Error>) -> Result<(), Error> {
-        if result.is_ok() {
-            result = self.step(Step::Finish).await;
-        }
+    async fn conclude(&self, result: Result<DataIds, Error>) -> Result<(), Error> {
+        let result = async { self.step(Step::Finish(result?)).await }.await;
         if let Err(error) = &result {
             // This is rejected if the transfer has ended for another reason.
             self.step(Step::Fail(error.message.clone())).await.ok();
@@ -80,18 +88,6 @@ impl Driver {
     }
 
     async fn until_unused(&self, is_selected: fn(&Group) -> bool) {
-        self.until(|state| self.user(state, is_selected).is_none().then_some(())).await;
-    }
-
-    async fn until<T>(&self, find: impl Fn(&State) -> Option<T>) -> T {
-        let mut state = self.agents.cluster.snapshot();
-        loop {
-            if let Some(found) = find(&state) {
-                return found;
-            }
-            state = self.agents.cluster.wait_for(state.revision, RETRY_INTERVAL).await;
-            // A stopped cluster returns at once.
-            tokio::task::yield_now().await;
-        }
+        self.agents.until(|state| self.user(state, is_selected).is_none().then_some(())).await;
     }
 }

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::error::{Error, Kind};
-use proto::ids::random_u64;
-use proto::model::Group;
+use proto::ids::{NodeId, random_u64};
+use proto::model::{DataFlag, DataIds, Group, Liveness, Volume, VolumeSource};
 use proto::text::size;
 use proto::volumes::{Inspection, Operation, Pass, Progress, Ticket};
 use proto::wire::v1;
-use server_core::scheduler::check_target;
-use server_core::state::volumes::{Phase, Step, Unbound};
+use server_core::scheduler::{check_target, choose_target};
+use server_core::state::volumes::{Phase, Step, Transfer, Unbound};
+use server_core::state::{JobRecord, State};
 use tokio::sync::oneshot;
 
 use super::Driver;
@@ -26,20 +27,61 @@ struct Ends {
 }
 
 impl Driver {
-    /// Begins a move, which then goes on in the background. The caller has checked that the unbound copies on the target
-    /// may be replaced.
+    /// Completes the plan of a move. Without `to`, it chooses the node.
+    ///
+    /// # Errors
+    /// `conflict` if the node has an old copy and `replace` is not set, and `refused` for any other obstacle.
+    pub async fn plan_move(
+        &mut self,
+        record: &JobRecord,
+        to: Option<NodeId>,
+        replace: bool,
+    ) -> Result<(), Error> {
+        let state = self.agents.cluster.snapshot();
+        check_idle(&state, record, &self.transfer)?;
+        self.transfer.to = to.map_or_else(|| choose_target(&state, record, &self.transfer), Ok)?;
+        check_target(&state, record, &self.transfer)?;
+        let missing = missing_paths(self, record).await?;
+        self.transfer.volumes.extend(missing);
+
+        let [from, to] = [self.transfer.from, self.transfer.to].map(|node| self.agents.name(node));
+        for name in self.transfer.volumes.iter().map(|volume| volume.source.name()) {
+            let copy = state.volumes.unbound(name, self.transfer.to);
+            if !replace && copy.is_some_and(|copy| copy.job == self.key && copy.reason != Unbound::Incomplete)
+            {
+                let message = format!("{to} has an old copy of {name}, which the move would replace");
+                return Err(Error::conflict(message).hint("pass `--yes` to confirm"));
+            }
+        }
+        self.transfer.message = format!("moving the volumes from {from} to {to}");
+        Ok(())
+    }
+
+    /// Begins a planned move, which then goes on in the background.
     pub async fn start_move(self) -> Result<(), Error> {
         let (begun, result) = oneshot::channel();
         tokio::spawn(async move {
             let result = self.step(Step::Begin(self.transfer.clone())).await;
             begun.send(result.clone()).ok();
             let moved = async { self.unless_interrupted(result.map(|()| self.copy())?).await };
-            self.conclude(moved.await).await.ok();
+            if self.conclude(moved.await).await.is_ok() {
+                self.supersede_source().await;
+            }
         });
         result.await.map_err(|_| stopping())?
     }
 
-    async fn copy(&self) -> Result<(), Error> {
+    /// Keeps servers that are restored from an earlier snapshot from starting the job on the old copy.
+    async fn supersede_source(&self) {
+        let Transfer { from, volumes, .. } = &self.transfer;
+        if let Err(error) = self.agents.run(*from, volumes, Operation::Mark(Some(DataFlag::Superseded))).await
+        {
+            tracing::warn!(job = %self.key, %error, "cannot flag the old copy of the moved volumes");
+        }
+    }
+
+    /// Returns the identities of the new copy.
+    async fn copy(&self) -> Result<DataIds, Error> {
         let (transfer, to) = (&self.transfer, self.agents.name(self.transfer.to));
         let total = size(self.check_nodes().await?);
         self.advance(Phase::Copying, format!("copying {total} to {to}")).await?;
@@ -72,7 +114,11 @@ impl Driver {
         self.until_unused(|_| true).await;
         self.advance(Phase::Switching, "copying the last changes and verifying the copy".to_owned()).await?;
         ends.pass(Pass::Last).await?;
-        self.check_target()
+
+        // The source had no container during the last pass, so nothing has protected it from a prune.
+        self.agents.verify(&self.key, transfer.from, &transfer.volumes).await?;
+        self.check_target()?;
+        self.agents.mark(transfer.to, &transfer.volumes).await
     }
 
     async fn advance(&self, phase: Phase, message: String) -> Result<(), Error> {
@@ -89,12 +135,17 @@ impl Driver {
         let (transfer, to) = (&self.transfer, self.agents.name(self.transfer.to));
         let inspect = |node| self.agents.ask::<Vec<Inspection>>(node, &transfer.volumes, Operation::Inspect);
         let (sources, targets) = tokio::try_join!(inspect(transfer.from), inspect(transfer.to))?;
+        self.agents.check_unshared(transfer.to, &transfer.volumes).await?;
+
         let (state, mut needed) = (self.agents.cluster.snapshot(), BTreeMap::<u64, u64>::new());
         for ((volume, source), target) in transfer.volumes.iter().zip(&sources).zip(targets) {
             let name = volume.source.name();
             let needed = needed.entry(target.device).or_default();
             *needed += source.bytes.saturating_sub(target.bytes);
             let known = state.volumes.unbound(name, transfer.to).filter(|it| it.job == self.key);
+            if let Some(copy) = known {
+                self.agents.verify_copy(transfer.to, copy).await?;
+            }
             let obstacle = if target.has_data && known.is_none() {
                 format!(
                     "{name} on {to} has other data; delete it, or use `--no-copy` if that is the job's data"
@@ -114,6 +165,8 @@ impl Driver {
             };
             return Err(Error::refused(obstacle));
         }
+
+        self.agents.verify(&self.key, transfer.from, &transfer.volumes).await?;
         Ok(sources.iter().map(|it| it.bytes).sum())
     }
 
@@ -165,4 +218,38 @@ impl Ends {
         }
         result
     }
+}
+
+/// Fails unless the job's data is reachable, and nothing else is changing the job.
+pub fn check_idle(state: &State, record: &JobRecord, transfer: &Transfer) -> Result<(), Error> {
+    record.reject_if_transferring().map_or(Ok(()), Err)?;
+    let key = &record.key;
+    if let Some(node) = state.nodes.get(&transfer.from).filter(|node| node.liveness != Liveness::Up) {
+        let message = format!("node {}, which has the volumes of `{key}`, is down", node.identity.name);
+        let hint = format!(
+            "if it will not return, restore a backup with `minijob volume restore {key} --from FILE`"
+        );
+        return Err(Error::refused(message).hint(hint));
+    }
+    if transfer.phase.is_move() && !record.stopped && record.current().deployment.keeps_fallback() {
+        let hint = format!("let it finish, or run `minijob revert {key}`");
+        return Err(Error::refused(format!("a deployment of `{key}` has not finished")).hint(hint));
+    }
+    Ok(())
+}
+
+/// Returns the paths that the slots only read and that the target lacks, such as the configuration of a Compose project.
+async fn missing_paths(driver: &Driver, record: &JobRecord) -> Result<Vec<Volume>, Error> {
+    let Driver { agents, transfer, .. } = driver;
+    let groups = transfer.slots.iter().filter_map(|(group, _)| record.spec(group));
+    let mut paths: Vec<Volume> = groups.flat_map(|spec| spec.volumes.values().cloned()).collect();
+    paths.retain(|it| matches!(it.source, VolumeSource::Path(_)) && !it.shared);
+    paths.retain(|it| !transfer.volumes.iter().any(|moved| moved.source.overlaps(&it.source)));
+    paths.sort_by_key(|it| std::path::PathBuf::from(it.source.name()));
+    paths.dedup_by(|inner, outer| inner.source.overlaps(&outer.source));
+    let exists: Vec<bool> = agents.ask(transfer.to, &paths, Operation::Find).await?;
+    let state = agents.cluster.snapshot();
+    let is_stale = |path: &Volume| state.volumes.unbound(path.source.name(), transfer.to).is_some();
+    let missing = paths.into_iter().zip(exists).filter(|(path, exists)| !exists || is_stale(path));
+    Ok(missing.map(|(path, _)| path).collect())
 }

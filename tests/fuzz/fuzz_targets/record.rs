@@ -41,6 +41,7 @@ fn seeds() -> Vec<Vec<u8>> {
         dependencies: Default::default(),
         uid: Default::default(),
         run: None,
+        data: Default::default(),
         one_off: None,
     };
     let fresh = Record::new(AllocId(1), ClusterEpoch(5), spec, "boot".into());

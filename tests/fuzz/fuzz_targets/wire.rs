@@ -104,6 +104,7 @@ fn seeds() -> Vec<Vec<u8>> {
         group_name: "web".into(),
         index: 0,
         kind: web.kind,
+        data: Default::default(),
         one_off: None,
         meta: web.meta.clone(),
         group: web.groups["web"].as_ref().clone(),

@@ -82,7 +82,7 @@ fn own(kind: Kind) -> Command {
 }
 
 fn put(job: Job) -> Kind {
-    Kind::PutJob { job: Box::new(job), expected: None, message: "why".into() }
+    Kind::PutJob { job: Box::new(job), expected: None, message: "why".into(), found: Vec::new() }
 }
 
 /// Returns a two-node cluster with a service that has one running and one pending allocation.

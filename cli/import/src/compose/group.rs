@@ -108,6 +108,10 @@ pub(super) fn group(
         project.error(at, message, "remove that setting, or pass `--spread` to use several nodes");
     }
     update::apply(project, &mut group, updates);
+    // Under Docker, the replicas on one node share their volumes.
+    if group.count > 1 && project.options.spread && !needs_own_node {
+        group.volumes.values_mut().for_each(|volume| volume.multi_writer = true);
+    }
     group
 }
 

@@ -12,7 +12,7 @@ use proto::view::{DrainView, NodeStatus, NodeView};
 
 use super::show;
 use crate::api_client::{Servers, read, with_servers};
-use crate::commands::volume::transfer::evacuate;
+use crate::commands::prompt::ask_to_continue;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -30,6 +30,7 @@ Examples:
 
 Until the maintenance timeout, the drained node and the jobs that wait for it raise no alerts.
 Allocations move at the rate set by `migrate` in their job file.
+A replica with data keeps running while another one is down, even after the deadline.
 Ctrl-C stops the progress output, but the drain continues.";
 
 #[derive(Debug, clap::Args)]
@@ -53,10 +54,10 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["deadline", "no_deadline", "force", "message", "detach"])]
     pub cancel: bool,
     /// First move all local volumes and their jobs to other nodes
-    #[arg(long, conflicts_with_all = ["cancel", "detach", "force"])]
+    #[arg(long, conflicts_with_all = ["cancel", "force"])]
     pub move_volumes: bool,
     /// Replace old copies of the volumes without asking
-    #[arg(short, long, requires = "move_volumes", conflicts_with_all = ["cancel", "detach", "force"])]
+    #[arg(short, long, requires = "move_volumes", conflicts_with_all = ["cancel", "force"])]
     pub yes: bool,
     /// Do not wait for the drain to finish
     #[arg(long)]
@@ -75,25 +76,14 @@ fn parse_deadline(text: &str) -> Result<Duration, String> {
 /// Fails if the server rejects the request, or if the drain is canceled or the node is purged during the
 /// wait.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    // The moves come first, because a job must be able to start again on this node if its move fails.
-    if args.move_volumes {
-        let exit = with_servers(global, async |servers| {
-            evacuate(&servers, global, status(&servers, &args.node).await?.node.id, args.yes).await
-        })?;
-        if exit != Exit::SUCCESS {
-            return Ok(exit);
-        }
-    }
-    drain(args, global)
-}
-
-fn drain(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let drain = DrainNode {
         name: args.node.clone(),
         deadline_ms: if args.force { Some(0) } else { args.deadline.map(millis) },
         no_deadline: args.no_deadline,
         maintenance_timeout_ms: args.maintenance_timeout.map(millis),
         message: args.message.clone().unwrap_or_default(),
+        move_volumes: args.move_volumes,
+        replace: args.yes,
     };
     let mut out = Out::new(global);
     with_servers(global, async |servers| {
@@ -106,7 +96,22 @@ fn drain(args: &Args, global: &Global) -> Result<Exit, Failure> {
             };
             return out.report(&result, &summary);
         }
-        let result = servers.send(&drain).await?;
+        let result = match servers.send(&drain).await {
+            Err(error) if error.kind == Kind::Conflict && ask_to_continue(&error.message) => {
+                servers.send(&DrainNode { replace: true, ..drain }).await?
+            }
+            result => result?,
+        };
+        if args.move_volumes {
+            if args.detach {
+                return out.report(
+                    &result,
+                    &format!("{node}: moving the volumes to other nodes, and then draining"),
+                );
+            }
+            follow_moves(&servers, node, &mut out).await?;
+        }
+
         let status = status(&servers, node).await?;
         if !out.json {
             let drain = status.node.drain.as_ref();
@@ -133,6 +138,26 @@ fn drain(args: &Args, global: &Global) -> Result<Exit, Failure> {
         }
         Ok(Exit::SUCCESS)
     })
+}
+
+/// Prints the progress of the moves, until the leader has begun the drain.
+async fn follow_moves(servers: &Servers, node: &str, out: &mut Out) -> Result<(), Failure> {
+    let mut printed = String::new();
+    loop {
+        let status = status(servers, node).await?;
+        if let Some(failure) =
+            status.monitored.iter().find(|condition| condition.name == NodeStatus::DRAIN_FAILED)
+        {
+            return Err(drain_aborted(failure.message.clone()));
+        }
+        let Some(progress) = status.evacuation else { return Ok(()) };
+
+        if progress != printed && !out.json {
+            out.line(&format!("{node}: {progress}"))?;
+        }
+        printed = progress;
+        read::nodes(servers, Some(status.revision)).await?;
+    }
 }
 
 /// Prints the remaining allocations whenever they change, until the drain completes.

@@ -88,17 +88,31 @@ pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
             }
         };
         progress.write_json(&view)?;
-        let (run, text) = (&view.run, summary(&key, &view, now()));
-        if run.status == RunStatus::Succeeded {
-            progress.toned(Tone::Good, text);
+        if view.run.status == RunStatus::Succeeded {
+            progress.toned(Tone::Good, summary(&key, &view, now()));
             return Ok(Exit::SUCCESS);
         }
-        let output = run.tail.lines().map(|line| format!("| {line}")).collect();
-        let hint = run.started_at.map(|_| format!("run `minijob logs {key} --run {id}` for the full output"));
-        let error = Error::refused(text).details(output).hint(hint.unwrap_or_default());
-        progress.stderr.error(&error);
+        progress.stderr.error(&failure(&key, &view));
         Ok(Exit::FAILED)
     })
+}
+
+/// Starts a run without parameters, and returns its ID once it has succeeded.
+pub async fn run_to_success(servers: &Servers, global: &Global, job: &JobKey) -> Result<u64, Error> {
+    let JobKey { namespace, name } = job.clone();
+    let request = StartRun { name, namespace, parameters: BTreeMap::new(), idempotency_key: None };
+    let id = servers.send(&request).await?.id;
+
+    let view = wait_until_ended(servers, job, id, &mut Progress::new(global)).await?;
+    if view.run.status == RunStatus::Succeeded { Ok(id) } else { Err(failure(job, &view)) }
+}
+
+fn failure(job: &JobKey, view: &RunView) -> Error {
+    let run = &view.run;
+    let output = run.tail.lines().map(|line| format!("| {line}")).collect();
+    let hint =
+        run.started_at.map(|_| format!("run `minijob logs {job} --run {}` for the full output", run.id));
+    Error::refused(summary(job, view, now())).details(output).hint(hint.unwrap_or_default())
 }
 
 fn parse_parameters(arguments: &[String]) -> Result<BTreeMap<String, String>, Error> {

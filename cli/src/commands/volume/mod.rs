@@ -1,14 +1,16 @@
 //! `minijob volume`: lists, moves, archives, restores and deletes node-local volumes.
 
-pub(super) mod transfer;
+mod restore;
+mod transfer;
 
 use std::io::IsTerminal as _;
 
-use proto::api::jobs::{ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
-use proto::error::Error;
+use proto::api::jobs::{AcceptVolume, ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
+use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::wire::v1::{ArchiveOptions, ExecStart};
 
+use super::prompt::ask_to_continue;
 use super::run::FollowArgs;
 use super::{exec, write_result};
 use crate::api_client;
@@ -18,13 +20,12 @@ use crate::output::{Cell, Out, Table, Tone, cells};
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob volume list                    List local volumes with their nodes and sizes
-  minijob volume move db n2              Copy the data of db to n2, and run db there
-  minijob volume export db > db.tar      Save a volume as a tar file
-  minijob volume restore db n2           After a lost host: prepare empty volumes on n2,
-  minijob volume import db < db.tar      fill them,
-  minijob volume restore db --finish     and let db start
-  minijob volume rm shop_data --node n1  Delete an old copy";
+  minijob volume list                           List local volumes with their nodes and sizes
+  minijob volume move db n2                     Copy the data of db to n2, and run db there
+  minijob volume export db > db.tar             Save a volume as a tar file
+  minijob volume restore db --from restore.yml  Restore a backup
+  minijob volume accept db                      Start on data that you have replaced
+  minijob volume rm shop_data --node n1         Delete an old copy";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -75,20 +76,13 @@ pub enum VolumeCommand {
         #[arg(long)]
         replace: bool,
     },
-    /// Keep a job from starting until its volumes are restored on a node
-    Restore {
+    /// Replace the data of a job with a backup
+    Restore(restore::Args),
+    /// Let a job start on a volume that was replaced, emptied or deleted
+    Accept {
         /// Job or allocation (web.0 or shop.api.0)
         #[arg(value_name = "JOB or ALLOC")]
         target: String,
-        /// Node on which to restore the volumes
-        #[arg(required_unless_present = "finish", conflicts_with_all = ["finish", "allow_empty", "detach", "timeout"])]
-        node: Option<String>,
-        /// Let the job start on the restored volumes
-        #[arg(long)]
-        finish: bool,
-        /// Finish although a volume is empty
-        #[arg(long)]
-        allow_empty: bool,
         #[command(flatten)]
         follow: FollowArgs,
     },
@@ -104,6 +98,9 @@ pub enum VolumeCommand {
         /// Node that has the volume, if `volume list` does not show exactly one
         #[arg(long)]
         node: Option<String>,
+        /// Delete the last copy of the data without asking
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 
@@ -119,7 +116,7 @@ pub struct OneVolume {
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.command {
         VolumeCommand::List => list(global),
-        VolumeCommand::Rm { name, node } => remove(global, name, node.as_deref()),
+        VolumeCommand::Rm { name, node, yes } => remove(global, name, node.as_deref(), *yes),
         VolumeCommand::Release { target } => rebind(global, target, None),
         VolumeCommand::Move { target, node, no_copy: true, .. } => rebind(global, target, Some(node)),
         VolumeCommand::Move { target, node, yes, follow, .. } => {
@@ -131,10 +128,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         VolumeCommand::Import { volume, replace } => {
             archive(global, volume, ArchiveOptions { import: true, replace: *replace, ..Default::default() })
         }
-        VolumeCommand::Restore { target, node: Some(node), .. } => transfer::restore(global, target, node),
-        VolumeCommand::Restore { target, allow_empty, follow, .. } => {
-            transfer::finish(global, target, *allow_empty, follow)
-        }
+        VolumeCommand::Restore(args) => restore::main(args, global),
+        VolumeCommand::Accept { target, follow } => accept(global, target, follow),
         VolumeCommand::Cancel { job } => transfer::cancel(global, job),
     }
 }
@@ -184,7 +179,8 @@ fn list(global: &Global) -> Result<Exit, Failure> {
         let mut table = Table::new(out, &["ALLOC", "NODE", "STATE", "SIZE", "VOLUME"]);
         for volume in &volumes.items {
             let job = JobKey::new(&volume.namespace, &volume.name);
-            let is_incomplete = matches!(volume.state.as_str(), "pending" | "restoring" | "incomplete copy");
+            let is_incomplete =
+                matches!(volume.state.as_str(), "pending" | "missing" | "restoring" | "incomplete copy");
             let tone = if is_incomplete { Tone::Warn } else { Tone::Plain };
             let names = volume.volumes.iter().map(String::as_str);
             for name in names.chain(volume.volumes.is_empty().then_some("")) {
@@ -197,9 +193,29 @@ fn list(global: &Global) -> Result<Exit, Failure> {
     })
 }
 
-fn remove(global: &Global, name: &str, node: Option<&str>) -> Result<Exit, Failure> {
-    let request = RemoveVolume { name: name.to_owned(), node: node.unwrap_or_default().to_owned() };
-    let node = api_client::send(global, &request)?;
+fn accept(global: &Global, target: &str, follow: &FollowArgs) -> Result<Exit, Failure> {
+    let name = global.key(target);
+    let request = AcceptVolume { namespace: name.namespace.clone(), target: name.name.clone() };
+    api_client::with_servers(global, async |servers| {
+        let accepted = servers.send(&request).await?;
+        let document = serde_json::json!({ "accepted": accepted });
+        if accepted.is_empty() {
+            let summary = format!("{name}: nothing changed, its volumes hold the data on which it last ran");
+            return Out::new(global).report(&document, &summary);
+        }
+        transfer::follow_start(&servers, global, &name, &document, &accepted.join("; "), follow).await
+    })
+}
+
+fn remove(global: &Global, name: &str, node: Option<&str>, last_copy: bool) -> Result<Exit, Failure> {
+    let request =
+        RemoveVolume { name: name.to_owned(), node: node.unwrap_or_default().to_owned(), last_copy };
+    let node = api_client::with_servers(global, async |servers| match servers.send(&request).await {
+        Err(error) if error.kind == Kind::Conflict && ask_to_continue(&error.message) => {
+            Ok(servers.send(&RemoveVolume { last_copy: true, ..request }).await?)
+        }
+        removed => Ok(removed?),
+    })?;
     let document = serde_json::json!({ "name": name, "node_name": node });
     Out::new(global).print(&document, |out| out.line(&format!("volume {name} deleted from {node}")))
 }

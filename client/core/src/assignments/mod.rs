@@ -71,6 +71,8 @@ pub enum DesiredStatus {
     Run(Box<Spec>),
     /// Stop the allocation. Holds the shutdown delay for a group that sets none.
     Stop(Duration),
+    /// Another copy has replaced the allocation's data, so it must not acknowledge another write.
+    Superseded,
     /// This version of the agent cannot decode the assignment.
     Unreadable(BadMessage),
 }
@@ -110,6 +112,8 @@ pub enum Action {
     Update(AllocId, Box<Spec>),
     /// Stop an allocation. Holds the shutdown delay for a group that sets none.
     Stop(AllocId, Duration),
+    /// Stop an allocation without any delay, stop signal or poststop task.
+    Kill(AllocId),
     /// The servers have recorded the final status. Remove the allocation after its log retention.
     Release(AllocId),
     /// Report an allocation that does not exist on this node as stopped, because the servers are waiting for
@@ -195,7 +199,8 @@ fn action_for(
             spec.ports.clone_from(&local.spec.ports);
             (!local.has_ended && *local.spec != *spec).then_some(Action::Update(id, spec))
         }
-        (DesiredStatus::Stop(_), None) => Some(Action::ReportAbsent(id)),
+        (DesiredStatus::Stop(_) | DesiredStatus::Superseded, None) => Some(Action::ReportAbsent(id)),
+        (DesiredStatus::Superseded, Some(local)) => (!local.has_ended).then_some(Action::Kill(id)),
         (DesiredStatus::Stop(delay), Some(local)) => (!local.has_ended).then_some(Action::Stop(id, delay)),
         (DesiredStatus::Unreadable(error), None) => Some(Action::ReportUnreadable(id, error)),
         (DesiredStatus::Unreadable(_), Some(_)) => None,
@@ -233,6 +238,7 @@ fn update_from_wire(
     });
     let secrets = secrets.filter(|(_, secrets)| *secrets != Secrets::default()).collect();
     let status = |assignment: v1::Assignment| match v1::DesiredStatus::try_from(assignment.desired_status) {
+        Ok(v1::DesiredStatus::Stop) if assignment.is_superseded => DesiredStatus::Superseded,
         Ok(v1::DesiredStatus::Stop) => {
             DesiredStatus::Stop(Duration::from_millis(assignment.default_shutdown_delay_ms))
         }

@@ -54,6 +54,7 @@ pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
                     hold: false,
                     uid: None,
                     run: None,
+                    data: Default::default(),
                     one_off: None,
                 };
                 slots.insert(Slot::of(&spec), spec);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bollard::models::VolumeCreateRequest;
 use bollard::query_parameters::ListVolumesOptions;
 use proto::ids::JobKey;
-use proto::model::{VOLUME_ALIAS_LABEL, Volume};
+use proto::model::{DockerVolumeOptions, VOLUME_ALIAS_LABEL, Volume};
 use serde::{Deserialize, Serialize};
 
 use super::{Shared, label, namespaces};
@@ -34,7 +34,43 @@ pub struct Found {
     pub labels: VolumeLabels,
 }
 
+/// Where Docker keeps the data of a volume.
+#[derive(Debug)]
+pub enum Storage {
+    /// The namespace has no such volume.
+    Missing,
+    Directory(PathBuf),
+    /// A host path from the volume's options.
+    Bind(String),
+    /// A driver, a network file system or a tmpfs. Removing the volume deletes no data.
+    Elsewhere,
+}
+
 impl VolumeData {
+    /// # Errors
+    /// If Docker fails.
+    pub async fn storage(&self, volume: &Volume, namespace: &str, allow_root: bool) -> io::Result<Storage> {
+        let name = volume.source.name();
+        let client = self.0.daemon.client().await.map_err(failed)?;
+        let existing = self.0.daemon.optional(client.inspect_volume(name).await).map_err(failed)?;
+
+        let mut settings = volume.docker.clone();
+        let mut storage = Storage::Missing;
+        if let Some(found) = existing
+            && namespaces::check("volume", name, Some(&found.labels), &any_job(namespace), allow_root).is_ok()
+        {
+            settings.driver = Some(found.driver);
+            settings.options = found.options.into_iter().collect();
+            storage = Storage::Directory(found.mountpoint.into());
+        }
+
+        Ok(match settings.bind_path() {
+            Some(path) => Storage::Bind(path.to_owned()),
+            None if is_elsewhere(&settings) => Storage::Elsewhere,
+            None => storage,
+        })
+    }
+
     /// # Errors
     /// If Docker fails, if the volume belongs to another namespace, or if its data is not in a directory of the node.
     pub async fn find(&self, volume: &Volume, namespace: &str, allow_root: bool) -> io::Result<Found> {
@@ -60,8 +96,7 @@ impl VolumeData {
         if let Some(path) = settings.bind_path() {
             return Ok(Found { path: path.into(), is_bind: true, labels });
         }
-        if settings.driver.is_some_and(|it| it != "local") || settings.options.keys().any(|key| key != "size")
-        {
+        if is_elsewhere(&settings) {
             return Err(failed(
                 "its driver or its options keep the data elsewhere; if all nodes can mount it, mark it `shared`",
             ));
@@ -100,6 +135,11 @@ impl VolumeData {
         }
         Ok(())
     }
+}
+
+fn is_elsewhere(settings: &DockerVolumeOptions) -> bool {
+    settings.driver.as_ref().is_some_and(|driver| driver != "local")
+        || settings.options.keys().any(|key| key != "size")
 }
 
 /// The rules in [`namespaces`] take a job, and read only its namespace.

@@ -264,6 +264,14 @@ impl Shared {
         name: &str,
         settings: &DockerVolumeOptions,
     ) -> Result<Volume> {
+        // The runner has verified the volume, but pulling the image may have taken minutes since.
+        if settings.bind_path().is_none() && container.volumes_with_data.iter().any(|known| known == name) {
+            return Err(DockerError::Volume {
+                message: format!("volume {name} no longer exists"),
+                job_fault: false,
+            });
+        }
+
         let labels = settings.labels.clone().into_iter().chain([namespaces::label(&container.job)]);
         let request = VolumeCreateRequest {
             name: Some(name.to_owned()),

@@ -15,7 +15,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use proto::ids::NodeId;
-use proto::model::{AllocStatus, Lifecycle, TaskPhase, TaskStatus};
+use proto::model::{AllocStatus, DataIds, Lifecycle, TaskPhase, TaskStatus};
 use proto::time::BootTime;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -41,6 +41,10 @@ pub enum Message {
     Task(String, TaskEvent),
     /// Stop the allocation. Holds the shutdown delay for a group that sets none.
     Stop(Duration),
+    /// Stop the allocation at once, because its data has been superseded.
+    Kill,
+    /// The identities of volumes that took long to mark.
+    Marked(DataIds),
     /// The host is shutting down. Stop the tasks without reporting or persisting that.
     Halt,
     /// Apply an in-place update of the spec, which may release a hold.
@@ -182,6 +186,8 @@ pub(super) struct Alloc {
     pub(super) guard: BTreeMap<String, WatcherGuard>,
     /// Whether the running tasks were reattached instead of started by this agent process.
     pub(super) is_reattaching: bool,
+    /// Whether [`Message::Kill`] has arrived. The servers repeat it in each session.
+    pub(super) is_superseded: bool,
     /// Cancels the preparation of a held allocation when dropped.
     pub(super) preparation: Option<DropGuard>,
     pub(super) leftovers: Option<Leftovers>,
@@ -231,6 +237,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         health: None,
         guard: BTreeMap::new(),
         is_reattaching: true,
+        is_superseded: false,
         preparation: None,
         leftovers: None,
         is_measuring: false,
@@ -294,6 +301,11 @@ impl Alloc {
                     tracing::info!(alloc = %self.record.id, "stop requested");
                     self.lifecycle_dirty = true;
                 }
+                self.apply_events(Vec::new()).await;
+            }
+            Message::Kill => self.kill().await,
+            Message::Marked(ids) => {
+                self.add_data(ids);
                 self.apply_events(Vec::new()).await;
             }
             Message::Halt => {
@@ -400,11 +412,15 @@ impl Alloc {
         self.redact(name, &mut event);
         let has_process = self.record.tasks.get(name).is_some_and(|task| task.pid != 0);
         log::task_event(self.record.id, name, &event, has_process);
+        let has_run = matches!(event, TaskEvent::Started { .. } | TaskEvent::Exited(_));
         let (spec, timed_out) = (self.spec.clone(), self.record.flags.timed_out);
         let rules = TaskPolicy::for_task(self.record.id, name, spec.kind, &spec.group, timed_out);
         let (Some(rules), Some(task)) = (rules, self.record.tasks.get_mut(name)) else { return };
         let (next, effects) = task_machine::step(std::mem::take(task), event, rules, self.shared.now());
         *task = next;
+        if has_run {
+            self.mark_data().await;
+        }
         self.free_names_if_ended().await;
         self.sync_checks(name);
         self.sync_template_watcher(name);
@@ -428,7 +444,9 @@ impl Alloc {
             if is_unstarted { TaskStatus { attempt: 0, ..status } } else { status }
         });
         let ports = record.spec.ports.clone();
-        let status = AllocStatus { ports, ..AllocStatus::new(record.id, 0, record.state, tasks.collect()) };
+        let data = record.spec.data.clone();
+        let status =
+            AllocStatus { ports, data, ..AllocStatus::new(record.id, 0, record.state, tasks.collect()) };
         let status = self.with_registrations(status);
         self.watch_stops();
         self.release_dependencies();

@@ -110,6 +110,11 @@ impl Alloc {
         while let Some((task, attempt, step)) = self.starts.next(self.shared.start_inputs(&self.record)) {
             match step {
                 Step::Wait => {}
+                // A poststop task could save the stale data as the newest backup.
+                _ if self.is_superseded => {
+                    self.starts.abandon(&task);
+                    self.queue_event(task, TaskEvent::StartFailed { attempt, reason: ExitReason::Stopped });
+                }
                 Step::CheckPorts => match self.check_ports(&task).await {
                     Ok(()) => self.starts.ports_checked(&task, self.is_saved(), self.shared.clock.boot()),
                     Err(reason) => {

@@ -271,7 +271,8 @@ impl Manager {
         self.receive_secrets(secrets, &actions).await;
         // Save the position before stopping anything (see `store::position`). Starts do not need to wait for
         // the disk. If the save fails, the stops still proceed (see `update_position`).
-        let stops = |action: &Action| matches!(action, Action::Stop(..) | Action::ReportAbsent(_));
+        let stops =
+            |action: &Action| matches!(action, Action::Stop(..) | Action::Kill(_) | Action::ReportAbsent(_));
         let (after, before): (Vec<_>, Vec<_>) = actions.into_iter().partition(stops);
         for action in before {
             self.act(action, position.cluster_epoch).await;
@@ -373,6 +374,7 @@ impl Manager {
                 self.allocs.insert(id, handle);
             }
             Action::Update(id, spec) => self.send_to(id, ToAlloc::Update(spec)).await,
+            Action::Kill(id) => self.send_to(id, ToAlloc::Kill).await,
             Action::Stop(id, delay) => self.send_to(id, ToAlloc::Stop(delay)).await,
             Action::Release(id) => self.send_to(id, ToAlloc::Release).await,
             Action::ReportAbsent(id) => {

@@ -2,6 +2,7 @@
 
 mod additions;
 pub mod alloc;
+mod data;
 mod effects;
 mod fence;
 pub mod foreign_writers;

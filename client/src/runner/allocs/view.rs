@@ -80,6 +80,7 @@ pub(super) fn differs(before: &AllocStatus, after: &AllocStatus) -> bool {
     };
     before.state != after.state
         || before.ports != after.ports
+        || before.data != after.data
         || before.tasks.len() != after.tasks.len()
         || !before.tasks.iter().zip(&after.tasks).all(same)
 }

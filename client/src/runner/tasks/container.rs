@@ -49,6 +49,7 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
         user: task.user.clone(),
         publish,
         volumes: task.mounts.iter().filter_map(|mount| docker_volume(group, mount)).collect(),
+        volumes_with_data: spec.data.keys().cloned().collect(),
         slot: (!settings.ephemeral && !group.kind.is_batch()).then(|| Slot {
             job: spec.job_key(),
             group: spec.group_name.clone(),

@@ -6,6 +6,7 @@
 pub mod additions;
 pub mod artifacts;
 pub mod container;
+pub mod data;
 pub mod dirs;
 pub mod env_files;
 pub mod environment;

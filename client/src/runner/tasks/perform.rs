@@ -169,13 +169,10 @@ pub async fn start(
             return find(&context, &id).await;
         }
     }
-    // A container may mount Docker's socket, which is missing until Docker has started.
-    if spec.group.tasks[&id.task].container().is_some() && !spec.group.volumes.is_empty() {
-        match cancel.run_until_cancelled(context.driver.containers().await_docker()).await {
-            Some(Ok(())) => {}
-            Some(Err(failure)) => return TaskEvent::StartFailed { attempt, reason: failure.into() },
-            None => return find(&context, &id).await,
-        }
+    match cancel.run_until_cancelled(check_volumes(&context, &spec, &id.task)).await {
+        Some(Ok(())) => {}
+        Some(Err(reason)) => return TaskEvent::StartFailed { attempt, reason },
+        None => return find(&context, &id).await,
     }
     let rendered = tokio::select! {
         rendered = templates::render_for_start(&context, &spec, &id) => rendered,
@@ -201,6 +198,16 @@ pub async fn start(
     }
     cancel.run_until_cancelled(context.local_allocs.wait_until_serving()).await;
     request_start(&context, &start, &cancel).await
+}
+
+/// Verifies the data in the volumes, once Docker is available.
+pub(super) async fn check_volumes(context: &Context, spec: &Spec, task: &str) -> Result<(), ExitReason> {
+    // A container may also mount Docker's socket, which is missing until Docker has started.
+    let has_volumes = !spec.group.volumes.is_empty() || !spec.data.is_empty();
+    if has_volumes && spec.group.tasks[task].container().is_some() {
+        context.driver.containers().await_docker().await?;
+    }
+    super::data::verify(context, spec, task).await
 }
 
 async fn request_start(context: &Context, start: &StartSpec, cancel: &CancellationToken) -> TaskEvent {

@@ -18,7 +18,7 @@ use proto::model::{ExitReason, Task};
 
 use super::dirs::TaskDirs;
 use super::node_settings::NodeSettings;
-use super::perform::{Context, attempt_id, with_node};
+use super::perform::{Context, attempt_id, check_volumes, with_node};
 use super::{artifacts, container, prepare, template_env, templates};
 use crate::drivers::{AttemptId, Program, StartSpec};
 
@@ -46,6 +46,7 @@ async fn prepare_task(
     id: AttemptId,
     is_pulled: bool,
 ) -> Result<(), ExitReason> {
+    check_volumes(context, spec, &id.task).await?;
     let start = match resolve_start(context, spec, &id).await {
         Err(reason) if !earlier_task_may_fix(&spec.group, &id.task, &reason) => return Err(reason),
         result => result.ok(),

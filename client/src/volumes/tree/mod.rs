@@ -19,14 +19,10 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 pub(super) use writer::{Writer, set_attributes};
 
+use crate::node::data_mark::{self, IGNORED};
+
 /// Each level of directories needs a descriptor.
 const MAX_DEPTH: usize = 256;
-/// The directory in a volume's root into which an import unpacks.
-pub(super) const STAGING: &str = ".minijob-import";
-/// These names in a volume's root are not part of its data.
-const IGNORED: [&str; 2] = ["lost+found", STAGING];
-/// Each node labels its files itself.
-pub(super) const SELINUX_LABEL: &[u8] = b"security.selinux";
 
 /// An `O_PATH` descriptor of a file of any type, including a symbolic link.
 #[derive(Debug)]
@@ -66,6 +62,29 @@ pub(super) enum Kind {
     },
 }
 
+impl Entry {
+    /// Fails if the file could give a task privileges. `missing_grant` is the setting that would allow that, or `None`
+    /// if the namespace has it.
+    pub(super) fn check_allowed(&self, missing_grant: Option<&str>) -> io::Result<()> {
+        let Some(grant) = missing_grant else { return Ok(()) };
+        let is_harmless = |name: &Vec<u8>| {
+            name.starts_with(b"user.") || name.starts_with(b"system.posix_acl_") || is_local_attribute(name)
+        };
+
+        let file = match self.kind {
+            Kind::Device { .. } => "a device",
+            _ if self.kind != Kind::Directory && self.mode & 0o6000 != 0 => {
+                "a set-user-ID or set-group-ID file"
+            }
+            _ if !self.xattrs.keys().all(is_harmless) => {
+                "a file with capabilities or other privileged attributes"
+            }
+            _ => return Ok(()),
+        };
+        Err(io::Error::other(format!("{file} needs `{grant}` in the node's agent.yml")))
+    }
+}
+
 impl Inode {
     /// Opens an absolute path that has no symbolic links.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
@@ -103,6 +122,20 @@ impl Inode {
         Ok(names)
     }
 
+    /// Deletes the data in a volume's directory.
+    pub(super) fn clear(&self) -> io::Result<()> {
+        self.names(true)?.iter().try_for_each(|name| proto::fs::remove_tree(&self.path().join(name)))
+    }
+
+    /// Removes the identity of a volume whose data is being replaced.
+    pub(super) fn unmark(&self) -> io::Result<()> {
+        data_mark::replace(&File::open(self.path())?, None)
+    }
+
+    pub(super) fn copy_attributes_to(&self, other: &Self) -> io::Result<()> {
+        self.entry(Path::new(""), &self.metadata()?)?.map_or(Ok(()), |entry| set_attributes(other, &entry))
+    }
+
     /// Writes the changes of this file's whole file system to its disk.
     pub(super) fn sync_file_system(&self) -> io::Result<()> {
         Ok(rustix::fs::syncfs(File::open(self.path())?)?)
@@ -117,7 +150,9 @@ impl Inode {
             Ok(_) | Err(Errno::NOTSUP) => {}
             Err(errno) => return Err(errno.into()),
         }
-        for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != SELINUX_LABEL) {
+        for name in
+            names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && !is_local_attribute(name))
+        {
             let mut value = Vec::with_capacity(MAX_BYTES);
             match rustix::fs::getxattr(&path, name, rustix::buffer::spare_capacity(&mut value)) {
                 Ok(_) => drop(all.insert(name.to_vec(), value)),
@@ -200,6 +235,11 @@ impl Root {
         }
         Ok(())
     }
+}
+
+/// Returns whether an extended attribute stays with its copy. Each node sets the SELinux labels itself.
+fn is_local_attribute(name: &[u8]) -> bool {
+    name == b"security.selinux" || data_mark::is_own_attribute(name)
 }
 
 pub(super) fn is_sparse(meta: &Metadata) -> bool {

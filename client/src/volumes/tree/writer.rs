@@ -10,7 +10,7 @@ use std::path::{Component, Path};
 use proto::fs::remove_tree;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 
-use super::{Entry, Inode, Kind, Root, check_depth};
+use super::{Entry, Inode, Kind, Root, check_depth, is_local_attribute};
 
 pub(in crate::volumes) struct Writer<'r> {
     root: &'r Root,
@@ -151,7 +151,7 @@ pub(in crate::volumes) fn set_attributes(inode: &Inode, entry: &Entry) -> io::Re
     for name in inode.xattrs()?.keys().filter(|name| !entry.xattrs.contains_key(*name)) {
         rustix::fs::removexattr(&path, name.as_slice())?;
     }
-    for (name, value) in &entry.xattrs {
+    for (name, value) in entry.xattrs.iter().filter(|(name, _)| !is_local_attribute(name)) {
         rustix::fs::setxattr(&path, name.as_slice(), value, XattrFlags::empty())?;
     }
     if !meta.is_symlink() {

@@ -28,6 +28,7 @@ keys!(VOLUME_KEYS: Level::Volume => Volume {
     restore(manual): Bool, "With `of`: mount the volume writable, and run only during `minijob volume restore`";
     shared: boolean(),
         "Whether any node that has the volume can run the group, because the data is shared or disposable";
+    multi_writer: boolean(), "Whether several allocations may write to the same data at once";
     create: boolean(), "Create a missing `path` as a directory, within the agent's `allow_paths`";
     external(docker.external): boolean(),
         "Require an existing Docker volume instead of creating an empty one";

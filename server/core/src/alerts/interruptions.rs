@@ -115,7 +115,13 @@ pub(super) fn explanation(
         state.live_allocs(record).filter(|alloc| *alloc.group == *name).find_map(awaited)
     };
     let own = match (problem.kind, problem.alloc) {
-        (AlertKind::RetriesExhausted | AlertKind::ForeignWriter | AlertKind::OutOfMemory, _) => return None,
+        (
+            AlertKind::RetriesExhausted
+            | AlertKind::ForeignWriter
+            | AlertKind::DataMissing
+            | AlertKind::OutOfMemory,
+            _,
+        ) => return None,
         (AlertKind::CheckFailing, Some(id)) => state.allocs.get(id).and_then(awaited),
         (AlertKind::StartOverdue | AlertKind::Unplaceable, _) => of_group(record, &problem.group),
         _ => None,

@@ -175,7 +175,7 @@ impl Evaluation<'_> {
         if is_down {
             causes.extend(self.outage(name, counts, found, deadline));
         }
-        for cause in &mut causes {
+        for cause in causes.iter_mut().filter(|cause| cause.alert.kind != AlertKind::DataMissing) {
             let is_failing = first.health == Health::Failing && cause.alert.kind != AlertKind::Unplaceable;
             cause.planned_until = planned_until(self.state, self.record, name, is_failing, self.now);
         }

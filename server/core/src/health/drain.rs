@@ -26,7 +26,9 @@ pub(super) fn blocked_move<'r>(state: &State, record: &'r JobRecord, group: &str
 pub fn drain_blockers(state: &State, node: &NodeRecord) -> Vec<DrainBlocker> {
     let allocs = node.allocs.iter().filter(|_| node.is_draining()).filter_map(|id| state.allocs.get(*id));
     let mut groups = BTreeSet::new();
-    let staying = allocs.filter(|alloc| alloc.is_active() && !state.drains_last(alloc));
+    let staying = allocs.filter(|alloc| {
+        alloc.is_active() && (!state.drains_last(alloc) || !state.awaited_replicas(alloc).is_empty())
+    });
     let distinct = staying.filter(|alloc| groups.insert((&alloc.job, &alloc.group)));
     let unknown = node.unstopped_orphans().filter(|_| node.is_draining());
     let unknown = unknown.map(|(id, orphan)| unknown_blocker(*id, orphan, &node.identity.name));
@@ -55,6 +57,8 @@ fn blocker(state: &State, alloc: &Alloc, node: &str) -> Option<DrainBlocker> {
     let halt = state.halts(record, group).find(|halt| halt.cause == RolloutReason::Drain);
     let (message, advice) = if record.spec_of(alloc)?.kind.is_batch() {
         (format!("{name} is a batch job that is still running"), format!("wait until it ends, or {force}"))
+    } else if let Some(message) = state.describe_awaited_replicas(alloc) {
+        (message, format!("fix the cause that `minijob why {key}` shows, or {force}"))
     } else if let Some(halt) = halt {
         let advice = format!("fix the cause that `minijob events {key}` shows, or {force}");
         (halt_message(record, group, halt), advice)

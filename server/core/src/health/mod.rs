@@ -125,6 +125,7 @@ pub(crate) fn job_problems(
         return runs::causes(state, record, counts_by_group, now.max(state.now));
     }
     let mut causes = failures(state, record, now.max(state.now));
+    causes.iter_mut().for_each(|cause| cause.add_data_advice(state));
     causes.extend(doubled_slots(state, record, now));
     causes.extend(waits(state, record, counts_by_group));
     causes.extend(checks::overdue(state, record));
@@ -273,7 +274,7 @@ fn failed_slot(
         }
     };
     let Some(next) = next else { return cause };
-    if next.is_final {
+    if next.is_final && cause.kind != AlertKind::DataMissing {
         // Each final failure needs an operator, and stays the same when its allocation is garbage collected.
         (cause.kind, cause.id) = (AlertKind::RetriesExhausted, format!("{group}: allocation {}", slot.last));
     }

@@ -1,11 +1,11 @@
 //! One problem of a job, with an identity that stays the same for as long as the problem does.
 
-use proto::ids::AllocId;
+use proto::ids::{AllocId, JobKey};
 use proto::model::{AlertKind, ExitReason};
 use proto::time::Timestamp;
 use proto::view::Health;
 
-use crate::state::Alloc;
+use crate::state::{Alloc, State};
 
 pub(crate) struct JobProblem {
     pub health: Health,
@@ -57,6 +57,21 @@ impl JobProblem {
         }
     }
 
+    /// Names the ways out if a volume does not hold its data. Another attempt alone changes nothing.
+    pub(super) fn add_data_advice(&mut self, state: &State) {
+        let Some(alloc) = self.alloc.and_then(|id| state.allocs.get(id)) else { return };
+        if self.kind == AlertKind::DataMissing {
+            let slot = JobKey::new(&alloc.job.namespace, alloc.name());
+            self.next = format!(
+                "; mount its disk and run `minijob restart {slot}`, or restore a backup with \
+                 `minijob volume restore {slot} --from FILE`, or start on what the volume holds now with \
+                 `minijob volume accept {slot}`"
+            );
+            self.next_summary.clone_from(&self.next);
+            self.next_at = None;
+        }
+    }
+
     /// Attributes the cause to the last of `exits` consecutive exits of a task.
     pub(super) fn of_exit(self, alloc: &Alloc, task: &str, reason: &ExitReason, exits: usize) -> Self {
         let failure = match reason {
@@ -66,6 +81,7 @@ impl JobProblem {
         };
         let kind = match reason {
             _ if reason.is_interruption() => AlertKind::NodeRestarted,
+            _ if reason.is_data_fault() => AlertKind::DataMissing,
             _ if exits >= CRASH_LOOP_EXITS => AlertKind::CrashLoop,
             ExitReason::Oom(_) => AlertKind::OutOfMemory,
             _ => AlertKind::TaskFailed,

@@ -15,6 +15,7 @@ use proto::view::{RolloutPlan, Waiting};
 use super::SchedulerState;
 use super::explain::advice::advice;
 use super::{Decision, PlacementInfo, desired_slots, has_unmet_dependency, schedule_scored, with_progress};
+use crate::state::volumes::Slot;
 use crate::state::{
     Alloc, DeploymentAction, Kind, MIN_HEALTHY_TIME, Outcome, Plan, PlanItem, Rejection, RolloutReason,
     RolloutStep, State, Wait,
@@ -66,9 +67,23 @@ pub struct GroupDryRun {
 /// # Errors
 /// Returns the rejection that the real submission would get.
 pub fn dry_run(state: &State, job: Job, now: Timestamp) -> Result<DryRun, Rejection> {
+    dry_run_on(state, job, Vec::new(), now)
+}
+
+/// Like [`dry_run`], for a job whose volumes were `found` on some nodes.
+///
+/// # Errors
+/// As for [`dry_run`].
+pub fn dry_run_on(
+    state: &State,
+    job: Job,
+    found: Vec<(Slot, NodeId)>,
+    now: Timestamp,
+) -> Result<DryRun, Rejection> {
     let key = job.key.clone();
     let mut after = state.clone();
-    let (changed, version) = match after.apply_at(now, put_job(job)).outcome {
+    let put = Kind::PutJob { job: Box::new(job), expected: None, message: String::new(), found };
+    let (changed, version) = match after.apply_at(now, put).outcome {
         Outcome::Written { changed, version, .. } => (changed, version),
         Outcome::Rejected(rejection) => return Err(rejection),
         _ => (false, JobVersion(0)),
@@ -260,7 +275,7 @@ fn stop_first_reason(spec: &Group, old_spec: &Group, old: &Alloc) -> String {
 }
 
 pub(super) fn put_job(job: Job) -> Kind {
-    Kind::PutJob { job: Box::new(job), expected: None, message: String::new() }
+    Kind::PutJob { job: Box::new(job), expected: None, message: String::new(), found: Vec::new() }
 }
 
 /// Makes the current version replace its outdated allocations all at once.

@@ -41,7 +41,7 @@ impl<'s> Placer<'_, 's> {
         slots.retain(|slot| !(self.prefers_own_node(slot) && self.place_over_occupant(slot)));
         let mut unplaced = match self.request.spec().kind.is_per_node() {
             true => slots.into_iter().filter(|slot| !self.place_on_fixed_node(slot)).collect(),
-            false => self.place_by_score(slots, scores),
+            false => self.place_around_data(slots, scores),
         };
         unplaced.retain(|slot| !self.place_over_occupant(slot));
         if !unplaced.is_empty() {
@@ -53,6 +53,23 @@ impl<'s> Placer<'_, 's> {
             };
         }
         PlacementResult { unplaced, ..self.result }
+    }
+
+    /// Places the slots that are tied to a node, and then the others where they find no data of another slot.
+    fn place_around_data(&mut self, slots: Vec<SlotRequest>, scores: usize) -> Vec<SlotRequest> {
+        if slots.iter().all(|slot| slot.only.is_some()) {
+            return self.place_by_score(slots, scores);
+        }
+        let taken = self.state.nodes_with_foreign_data(self.record, &self.request.group, self.request.spec());
+        if taken.is_empty() {
+            return self.place_by_score(slots, scores);
+        }
+
+        let (tied, free) = slots.into_iter().partition(|slot| slot.only.is_some());
+        let mut unplaced = self.place_by_score(tied, scores);
+        self.request.constraints.exclude_foreign_data(taken);
+        unplaced.extend(self.place_by_score(free, scores));
+        unplaced
     }
 
     /// Returns the slots for which no node was found.

@@ -58,7 +58,7 @@ pub fn plan_transfer(
     volumes.sort_by_key(|it| (it.is_docker(), Path::new(it.source.name()).to_owned()));
     volumes.dedup_by(|inner, outer| inner.source.overlaps(&outer.source));
     let (version, (message, writers)) = (record.current().version, Default::default());
-    Ok(Transfer { id, version, slots, volumes, from, to: from, phase, message, writers })
+    Ok(Transfer { id, version, slots, volumes, from, to: from, phase, message, writers, restore: None })
 }
 
 /// Checks that the slots can run on `transfer.to`, and that no other slot uses the volumes on either node.
@@ -112,6 +112,7 @@ pub fn choose_target(state: &State, record: &JobRecord, transfer: &Transfer) -> 
         names.any(|name| state.volumes.unbound(&name, node).is_some())
     };
     let mut nodes: Vec<_> = state.nodes.iter().filter(|(id, _)| **id != transfer.from).collect();
+    nodes.retain(|(id, _)| state.volumes.evacuation(**id).is_none());
     nodes.sort_by_key(|(id, node)| (has_copy(**id), node.alloc_count));
     let mut error = Error::refused(format!("no other node can take the volumes of `{}`", record.key));
     for (to, _) in nodes {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use proto::ids::{AllocId, ClusterEpoch, NodeId};
 use proto::model::{Liveness, MonitoredKind, MonitoredResource, NodeIdentity};
 use proto::time::Timestamp;
+use proto::view::NodeStatus;
 
 use super::{Alloc, NodeRecord, State};
 use crate::fence::fence_wait;
@@ -107,7 +108,7 @@ pub fn decide(
 #[must_use]
 pub fn is_raised_by_servers(resource: &MonitoredResource) -> bool {
     resource.kind == MonitoredKind::Agent
-        && [DUPLICATE_AGENT, UNKNOWN_ALLOCS].contains(&resource.name.as_str())
+        && [DUPLICATE_AGENT, UNKNOWN_ALLOCS, NodeStatus::DRAIN_FAILED].contains(&resource.name.as_str())
 }
 
 impl NodeRecord {

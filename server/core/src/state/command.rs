@@ -78,6 +78,9 @@ pub enum Kind {
         expected: Option<JobVersion>,
         /// The user's description of the change.
         message: String,
+        /// The nodes on which the volumes of new slots already exist.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        found: Vec<(super::volumes::Slot, NodeId)>,
     },
     StopJob {
         key: JobKey,
@@ -173,7 +176,13 @@ pub enum Kind {
         id: u64,
         step: Box<super::volumes::Step>,
     },
-    /// Records that the data of an unbound volume has been deleted.
+    /// Lets a job start on the data that its volumes on a node hold now.
+    AcceptData {
+        key: JobKey,
+        node: NodeId,
+        ids: proto::model::DataIds,
+    },
+    /// Records that the data of a volume has been deleted.
     RemoveVolume {
         name: String,
         node: NodeId,
@@ -316,12 +325,18 @@ impl Kind {
     #[must_use]
     pub fn without_digests(&self) -> Cow<'_, Self> {
         match self {
-            Self::PutJob { job, expected, message }
-                if images::pins(job).values().any(|pin| *pin != images::Pin::default()) =>
+            Self::PutJob { job, expected, message, found }
+                if !found.is_empty()
+                    || images::pins(job).values().any(|pin| *pin != images::Pin::default()) =>
             {
                 let mut job = job.clone();
                 images::unpin(&mut job);
-                Cow::Owned(Self::PutJob { job, expected: *expected, message: message.clone() })
+                Cow::Owned(Self::PutJob {
+                    job,
+                    expected: *expected,
+                    message: message.clone(),
+                    found: Vec::new(),
+                })
             }
             Self::RenewImages { key, at_once, restart, .. } => {
                 let (key, at_once, restart) = (key.clone(), *at_once, restart.clone());
@@ -383,4 +398,8 @@ pub enum DrainStep {
     Cancel,
     /// Performs the drain action that is due, as computed from the state.
     Advance,
+    /// Has the leader move all volumes off the node, and then begin the drain.
+    Evacuate(super::volumes::Evacuation),
+    /// Ends those moves.
+    Evacuated { failure: Option<String> },
 }

@@ -25,6 +25,9 @@ pub struct Drain {
     pub completed_at: Option<Timestamp>,
     /// The deadline has passed, and the remaining allocations were asked to stop.
     pub overdue: bool,
+    /// The user has asked to stop everything at once, even the replicas that a database needs.
+    #[serde(default)]
+    pub is_forced: bool,
     /// How long the maintenance lasts after the drain.
     #[serde(with = "proto::encoding::millis")]
     pub maintenance_timeout: Duration,
@@ -85,11 +88,19 @@ impl State {
         if record.alloc_count == 0 && record.orphans.is_empty() {
             return DrainAction::Complete;
         }
-        let remaining: Vec<&Alloc> = self.allocs_on(record).filter(|alloc| alloc.holds_resources).collect();
+        let mut remaining: Vec<&Alloc> =
+            self.allocs_on(record).filter(|alloc| alloc.holds_resources).collect();
         let overdue = drain.deadline.is_some_and(|at| at <= now);
         if !overdue && !remaining.iter().all(|alloc| self.drains_last(alloc)) {
             return DrainAction::Wait(drain.deadline);
         }
+
+        // A deadline must not take a database's quorum at a time when nobody is watching.
+        let may_wait = !drain.is_forced && !drain.until_return;
+        if may_wait && remaining.iter().any(|alloc| !self.awaited_replicas(alloc).is_empty()) {
+            remaining.retain(|alloc| !self.drains_last(alloc));
+        }
+
         let desired = remaining.iter().filter(|alloc| alloc.desired == Desired::Run && !alloc.is_terminal());
         let allocs: Vec<AllocId> = desired.map(|alloc| alloc.id).collect();
         // The user decides about an unknown allocation, because its end can start an older version.

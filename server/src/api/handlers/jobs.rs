@@ -98,7 +98,9 @@ async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
     let (state, now) = (cluster.snapshot(), cluster.now());
     let job = run_blocking(caller, move || Ok(check_canaries(&state, &job, now).map(|()| job)?)).await?;
     let key = job.key.clone();
-    let kind = Kind::PutJob { job: Box::new(job), expected: put.expected_version, message: put.message };
+    let found = super::volumes::find_existing(call, &job).await?;
+    let kind =
+        Kind::PutJob { job: Box::new(job), expected: put.expected_version, message: put.message, found };
     let result = call.write(kind).await?;
     Ok(with_placement(cluster, &key, WriteResult { unpinned_images, image_notes, ..result }).await)
 }

@@ -40,6 +40,7 @@ mod transfers;
 mod uptime;
 mod usage;
 mod versions;
+mod volume_removal;
 mod volumes;
 mod why_at;
 

@@ -12,6 +12,7 @@ use proto::ids::{DEFAULT_NAMESPACE, JobKey, NodeId};
 use proto::model::Eligibility;
 use proto::units::show_duration;
 use proto::view::{AllocView, Explanation, NodeList, NodeStatus, WriteResult};
+use server_core::state::volumes::Evacuation;
 use server_core::state::{DrainStep, Kind, Setting, SettingChange, SettingValue};
 use tokio::time::timeout;
 
@@ -154,9 +155,36 @@ impl Handler for DrainNode {
             let changed = call.cluster.snapshot().settings.with_changes(&[change]);
             changed.map_err(|it| Error::new(it.kind, it.message))?;
         }
-        let step = DrainStep::Begin { deadline, maintenance_timeout, message };
+
+        let step = if self.move_volumes {
+            check_evacuation(call, node, self.replace).await?;
+            let actor = call.caller.requester().token;
+            DrainStep::Evacuate(Evacuation {
+                actor,
+                replace: self.replace,
+                deadline,
+                maintenance_timeout,
+                message,
+            })
+        } else if self.replace {
+            return Err(Error::invalid("`replace` needs `move_volumes`"));
+        } else {
+            DrainStep::Begin { deadline, maintenance_timeout, message }
+        };
         call.write(Kind::DrainNode { node, step }).await
     }
+}
+
+/// Finds the obstacles to all moves before the first one stops a job.
+async fn check_evacuation(call: Call<'_>, node: NodeId, replace: bool) -> Result<(), Error> {
+    let state = call.cluster.snapshot();
+    let agents = super::transfers::agents(call.context, call.caller, "")?;
+    let idle: Vec<_> =
+        state.volumes_on(node).filter(|(record, _)| record.active_transfer().is_none()).collect();
+    for (record, volume) in idle {
+        agents.plan_evacuation(record, &volume, replace).await?;
+    }
+    Ok(())
 }
 
 /// Cancels a drain. Allocations that have not migrated stay, and the node becomes eligible again unless it

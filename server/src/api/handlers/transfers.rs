@@ -4,18 +4,17 @@ use proto::api::Capability;
 use proto::api::jobs::{CancelTransfer, CopyVolume, FinishRestore, GetTransfer, RestoreVolume};
 use proto::error::Error;
 use proto::ids::{JobKey, random_u64};
-use proto::model::{Liveness, Volume, VolumeSource, is_anonymous_volume_name};
+use proto::model::DataContent;
 use proto::view::TransferView;
-use proto::volumes::{Inspection, Operation};
 use proto::wire::v1;
-use server_core::scheduler::{check_target, choose_target, plan_transfer};
-use server_core::state::volumes::{Phase, Step, Transfer, Unbound};
+use server_core::scheduler::{RestoreRequest, plan_restore, plan_transfer};
+use server_core::state::volumes::{Phase, Step, Transfer};
 use server_core::state::{JobRecord, State};
 
 use super::{Call, Caller, Handler, logs, resolve};
 use crate::api::{Context, views};
 use crate::sessions::ExecChannels;
-use crate::volumes::{Agents, Driver};
+use crate::volumes::{Agents, Driver, check_idle};
 
 /// Returns once the move has begun. If the same move is in progress or already done, the request changes nothing.
 ///
@@ -40,83 +39,104 @@ impl Handler for CopyVolume {
             transfer.message = format!("the volumes are already on {}", self.node);
             return Ok(views::transfer(&state, &record.key, &transfer));
         }
-        transfer.to = to.map_or_else(|| choose_target(&state, record, &transfer), Ok)?;
-        check_target(&state, record, &transfer)?;
+
         let mut driver = driver(call, record, transfer)?;
-        let missing = missing_paths(&driver, record).await?;
-        driver.transfer.volumes.extend(missing);
-        let [from, to] = [driver.transfer.from, driver.transfer.to].map(|node| driver.agents.name(node));
-        for name in driver.transfer.volumes.iter().map(|it| it.source.name()).filter(|_| !self.replace) {
-            let copy = state.volumes.unbound(name, driver.transfer.to);
-            if copy.is_some_and(|it| it.job == driver.key && it.reason != Unbound::Incomplete) {
-                let message = format!("{to} has an old copy of {name}, which the move would replace");
-                return Err(Error::conflict(message).hint("pass `--yes` to confirm"));
-            }
-        }
-        driver.transfer.message = format!("moving the volumes from {from} to {to}");
+        driver.plan_move(record, to, self.replace).await?;
         audit(&driver, call.caller, "volume move").await?;
         let view = views::transfer(&state, &driver.key, &driver.transfer);
         driver.start_move().await.map(|()| view)
     }
 }
 
+/// Returns once the restore has begun. If the same restore is in progress, the request changes nothing.
+///
 /// # Errors
-/// `refused` if the volumes are in use, or if another node is chosen and has data in them.
+/// Those of [`plan_restore`], or `refused` if another node is chosen and has unknown data in the volumes.
 impl Handler for RestoreVolume {
     async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
         let state = call.cluster.snapshot();
         let record = find_job(&state, call.caller, &self.namespace, &self.target)?;
-        let to = resolve::node(&state, &self.node)?.identity.id;
-        let message = format!("restoring the volumes on {}", self.node);
-        let transfer = Transfer { to, message, ..plan(&state, record, &self.target, Phase::Restoring)? };
-        let is_same = |it: &&Transfer| it.phase.is_restore() && it.to == to && it.slots == transfer.slots;
-        if let Some(active) = record.active_transfer().filter(is_same) {
-            return Ok(views::transfer(&state, &record.key, active));
+        let Self { target, parameters, old_copy, allow_empty, .. } = self;
+        // A retry of the request must not restore a second time.
+        let id = (call.request.0 ^ (call.request.0 >> 64)) as u64;
+        if record.latest_transfer().is_some_and(|latest| latest.id == id) {
+            return latest(&state, &record.key);
         }
-        check_target(&state, record, &transfer)?;
-        let driver = driver(call, record, transfer)?;
-        for (volume, found) in inspect(&driver).await?.into_iter().filter(|_| to != driver.transfer.from) {
-            let (name, node) = (volume.source.name(), &self.node);
-            if found.has_data {
-                let hint = format!(
-                    "delete that data, or use it with `minijob volume move {} {node} --no-copy`",
-                    self.target
-                );
-                return Err(Error::refused(format!("{name} on {node} is not empty")).hint(hint));
-            }
-            let is_declared =
-                record.current().job.groups.values().any(|spec| spec.volumes.values().any(|it| it == volume));
-            if !is_declared && !is_anonymous_volume_name(name) {
-                let message =
-                    format!("only the previous node knows where the adopted volume {name} is mounted");
-                return Err(Error::refused(message)
-                    .hint("add a Docker volume with that name and its mount to the job"));
-            }
+
+        let node = (!self.node.is_empty()).then(|| resolve::node(&state, &self.node)).transpose()?;
+        let job = self.job.map(|name| JobKey::new(&record.key.namespace, name));
+        if let Some(job) = &job {
+            call.caller.require_job(Capability::Submit, job)?;
+        }
+        let node = node.map(|node| node.identity.id);
+        let request = RestoreRequest { id, target, node, job, parameters, old_copy, allow_empty };
+        let transfer = plan_restore(&state, record, &request, call.cluster.now())?;
+        if transfer.id != id {
+            return latest(&state, &record.key);
+        }
+
+        let mut driver = driver(call, record, transfer)?;
+        examine_restored_volumes(&mut driver, &request.target).await?;
+        if self.dry_run {
+            let view = views::transfer(&state, &record.key, &driver.transfer);
+            return Ok(TransferView { phase: "planned".to_owned(), ..view });
         }
         audit(&driver, call.caller, "volume restore").await?;
-        driver.agents.run(to, &driver.transfer.volumes, Operation::Create).await?;
         commit(&driver, Step::Begin(driver.transfer.clone())).await
     }
+}
+
+/// Refuses to replace data that minijob does not know, and leaves sockets and single files out of the restore.
+async fn examine_restored_volumes(driver: &mut Driver, target: &str) -> Result<(), Error> {
+    let Driver { agents, key, transfer } = driver;
+    let Some(restore) = &mut transfer.restore else { return Ok(()) };
+    let state = agents.cluster.snapshot();
+    let node = agents.name(transfer.to);
+
+    let mut directories = Vec::new();
+    for (volume, found) in agents.examine(transfer.to, &restore.volumes).await? {
+        let name = volume.source.name();
+        let is_own = state.volumes.unbound(name, transfer.to).is_some_and(|copy| copy.job == *key);
+        if found.content == DataContent::Files && transfer.from != transfer.to && !is_own {
+            let hint =
+                format!("delete that data, or use it with `minijob volume move {target} {node} --no-copy`");
+            return Err(Error::refused(format!("{name} on {node} is not empty")).hint(hint));
+        }
+        if found.content != DataContent::NotDirectory {
+            directories.push(volume.clone());
+        }
+    }
+
+    if directories.is_empty() {
+        return Err(Error::refused(format!(
+            "`{target}` has no directory on {node} that a restore could fill"
+        )));
+    }
+    restore.volumes = directories;
+    Ok(())
 }
 
 /// # Errors
 /// `refused` if a volume is empty or in use, or if its last writer has not succeeded.
 impl Handler for FinishRestore {
     async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
-        let driver = active(call, (&self.namespace, &self.target), "restore", Phase::is_restore)?;
-        let found = inspect(&driver).await?;
-        if let Some((empty, _)) = found.iter().find(|(_, it)| !it.has_data && !self.allow_empty) {
-            let hint = "fill it with a restore job or `minijob volume import`, or pass `--allow-empty`";
-            return Err(Error::refused(format!("{} is still empty", empty.source.name())).hint(hint));
-        }
+        let driver = active(call, (&self.namespace, &self.target), "manual restore", Transfer::awaits_user)?;
         audit(&driver, call.caller, "volume restore --finish").await?;
-        commit(&driver, Step::Finish).await
+        let was_allowed = driver.transfer.restore.as_ref().is_some_and(|restore| restore.allow_empty);
+        driver.finish_restore(self.allow_empty || was_allowed).await?;
+        latest(&call.cluster.snapshot(), &driver.key)
     }
 }
 
+/// Returns at once. A restore then goes on until it has put the previous data back.
 impl Handler for CancelTransfer {
     async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
         let driver = active(call, (&self.namespace, &self.target), "move, export or restore", |_| true)?;
+        let state = call.cluster.snapshot();
+        if driver.transfer.phase == Phase::Reverting && state.nodes.is_up(driver.transfer.to) {
+            return latest(&state, &driver.key);
+        }
+
         audit(&driver, call.caller, "volume cancel").await?;
         commit(&driver, Step::Fail("a user canceled it".to_owned())).await
     }
@@ -147,7 +167,7 @@ pub async fn archive(
     let (phase, verb) =
         if options.import { (Phase::Restoring, "import") } else { (Phase::Exporting, "export") };
     let planned = plan_transfer(&state, record, std::slice::from_ref(&found), (random_u64(), phase))?;
-    let is_same = |it: &&Transfer| it.phase.is_restore() && it.slots == planned.slots && options.import;
+    let is_same = |it: &&Transfer| it.awaits_user() && it.slots == planned.slots && options.import;
     let restore = record.active_transfer().filter(is_same);
     if restore.is_none() {
         check_idle(&state, record, &planned)?;
@@ -171,7 +191,7 @@ fn driver(call: Call<'_>, record: &JobRecord, transfer: Transfer) -> Result<Driv
     Ok(Driver { agents, key: (*record.key).clone(), transfer })
 }
 
-fn find_job<'s>(
+pub(super) fn find_job<'s>(
     state: &'s State,
     caller: &Caller,
     namespace: &str,
@@ -190,51 +210,13 @@ fn active(
     call: Call<'_>,
     (namespace, target): (&str, &str),
     noun: &str,
-    is_selected: fn(Phase) -> bool,
+    is_selected: fn(&Transfer) -> bool,
 ) -> Result<Driver, Error> {
     let state = call.cluster.snapshot();
     let record = find_job(&state, call.caller, namespace, target)?;
     let none = || Error::refused(format!("no {noun} of the volumes of `{}` is in progress", record.key));
-    let transfer = record.active_transfer().filter(|it| is_selected(it.phase)).ok_or_else(none)?;
+    let transfer = record.active_transfer().filter(|it| is_selected(it)).ok_or_else(none)?;
     driver(call, record, transfer.clone())
-}
-
-/// Fails unless the job's data is reachable, and nothing else is changing the job.
-fn check_idle(state: &State, record: &JobRecord, transfer: &Transfer) -> Result<(), Error> {
-    record.reject_if_transferring().map_or(Ok(()), Err)?;
-    let key = &record.key;
-    if let Some(node) = state.nodes.get(&transfer.from).filter(|node| node.liveness != Liveness::Up) {
-        let message = format!("node {}, which has the volumes of `{key}`, is down", node.identity.name);
-        let hint =
-            format!("if it will not return, run `minijob volume restore {key} NODE` and restore a backup");
-        return Err(Error::refused(message).hint(hint));
-    }
-    if transfer.phase.is_move() && !record.stopped && record.current().deployment.keeps_fallback() {
-        let hint = format!("let it finish, or run `minijob revert {key}`");
-        return Err(Error::refused(format!("a deployment of `{key}` has not finished")).hint(hint));
-    }
-    Ok(())
-}
-
-/// Returns the paths that the slots only read and that the target lacks, such as the configuration of a Compose project.
-async fn missing_paths(driver: &Driver, record: &JobRecord) -> Result<Vec<Volume>, Error> {
-    let Driver { agents, transfer, .. } = driver;
-    let groups = transfer.slots.iter().filter_map(|(group, _)| record.spec(group));
-    let mut paths: Vec<Volume> = groups.flat_map(|spec| spec.volumes.values().cloned()).collect();
-    paths.retain(|it| matches!(it.source, VolumeSource::Path(_)) && !it.shared);
-    paths.retain(|it| !transfer.volumes.iter().any(|moved| moved.source.overlaps(&it.source)));
-    paths.sort_by_key(|it| std::path::PathBuf::from(it.source.name()));
-    paths.dedup_by(|inner, outer| inner.source.overlaps(&outer.source));
-    let exists: Vec<bool> = agents.ask(transfer.to, &paths, Operation::Find).await?;
-    let state = agents.cluster.snapshot();
-    let is_stale = |path: &Volume| state.volumes.unbound(path.source.name(), transfer.to).is_some();
-    let missing = paths.into_iter().zip(exists).filter(|(path, exists)| !exists || is_stale(path));
-    Ok(missing.map(|(path, _)| path).collect())
-}
-
-async fn inspect(Driver { agents, transfer, .. }: &Driver) -> Result<Vec<(&Volume, Inspection)>, Error> {
-    let found: Vec<Inspection> = agents.ask(transfer.to, &transfer.volumes, Operation::Inspect).await?;
-    Ok(transfer.volumes.iter().zip(found).collect())
 }
 
 async fn audit(driver: &Driver, caller: &Caller, action: &str) -> Result<(), Error> {

@@ -10,7 +10,7 @@ use proto::error::Error;
 use proto::ids::JobKey;
 use proto::view::{Export, History, List, Plan, WriteResult};
 use server_core::job_diff::SENSITIVE;
-use server_core::scheduler::dry_run;
+use server_core::scheduler::dry_run_on;
 use server_core::state::Kind;
 use server_core::state::images::carry_over;
 use server_core::state::passwords::unredact;
@@ -157,6 +157,7 @@ impl Handler for PlanJob {
         super::ingress::check_routes(call, std::slice::from_ref(&job))?;
         job.origin = None;
         let image_notes = pin_images(call, &mut job, &self.images).await?.image_notes;
+        let found = super::volumes::find_existing(call, &job).await?;
         let (state, now) = (cluster.snapshot(), cluster.now());
         carry_over(state.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
         let reader = caller.clone();
@@ -167,7 +168,7 @@ impl Handler for PlanJob {
             let mut job = unredact(job, current.as_deref())?;
             server_core::state::keep_counts(&mut job, state.jobs.get(&key).map(|record| &**record));
             state.secrets.pin(&mut job)?;
-            let mut outcome = dry_run(&state, job.clone(), now)?;
+            let mut outcome = dry_run_on(&state, job.clone(), found, now)?;
             let hidden = outcome.preempted.iter().filter(|(key, _)| !reader.can_see(key));
             let hidden: u32 = hidden.map(|(_, count)| count).sum();
             outcome.preempted.retain(|key, _| reader.can_see(key));

@@ -1,24 +1,27 @@
-//! Lists, releases and moves the bindings of slots to node-local volumes, and deletes volumes.
+//! Lists the volumes, and changes which data a slot starts on. No handler here copies or deletes data.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice::from_ref;
 use std::time::Duration;
 
-use proto::api::jobs::{ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
-use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::NodeId;
-use proto::model::Volume;
+use futures::future::try_join_all;
+use proto::api::Capability;
+use proto::api::jobs::{AcceptVolume, ListVolumes, MoveVolume, ReleaseVolume};
+use proto::error::Error;
+use proto::ids::{JobKey, NodeId, RequestId};
+use proto::model::{DataContent, Job, Volume};
+use proto::names::alloc_name;
 use proto::view::{VolumeList, WriteResult};
 use proto::volumes::Operation;
-use proto::wire::v1::agent_request;
-use server_core::state::volumes::Unbound;
-use server_core::state::{Kind, State};
+use server_core::scheduler::DataSearch;
+use server_core::state::volumes::{BoundVolume, Slot};
+use server_core::state::{JobRecord, Kind, State};
 
 use super::jobs::with_placement;
-use super::{Call, Handler, logs, resolve, transfers};
+use super::{Call, Handler, resolve, transfers};
 use crate::api::views;
+use crate::volumes::Agents;
 
-/// Time for an agent to delete a volume. The deletion continues after a timeout.
-const REMOVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a list waits for the sizes. An agent replies within two seconds.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -57,7 +60,7 @@ fn volumes_by_place(state: &State) -> BTreeMap<(NodeId, String), Vec<Volume>> {
             places.entry((bound.node, key.namespace.clone())).or_default().push(bound.volume);
         }
     }
-    for (_, node, unbound) in state.volumes.all_unbound() {
+    for (_, node, unbound) in state.volumes.all_unbound().filter(|(.., copy)| copy.tag.is_none()) {
         places.entry((node, unbound.job.namespace.clone())).or_default().push(unbound.volume.clone());
     }
     places.retain(|(node, _), _| state.nodes.is_up(*node));
@@ -97,73 +100,187 @@ async fn rebind(
     let (key, group, index) = resolve::slots(&cluster.snapshot(), caller, namespace, text)?;
     let to =
         node.map(|node| resolve::node(&cluster.snapshot(), node).map(|node| node.identity.id)).transpose()?;
+    call.caller.require_job(Capability::Submit, &key)?;
+
+    let state = cluster.snapshot();
+    let record = resolve::job(&state, caller, &key)?;
+    let mut moved = state.bound_volumes(record);
+    moved.retain(|BoundVolume { slot, node, .. }| {
+        let is_selected =
+            group.as_ref().is_none_or(|group| *group == slot.0) && index.is_none_or(|it| it == slot.1);
+        is_selected && Some(*node) != to && record.occupant_of(&slot.0, slot.1).is_none()
+    });
+    let target = if moved.is_empty() { None } else { to };
+    if let Some(node) = target {
+        check_copied(call, record, &moved, node).await?;
+    }
+
     let kind = Kind::RebindVolume { key: key.clone(), group, index, to };
     let result = call.write_job(&key, kind).await?;
+    if let Some(node) = target {
+        let volumes: Vec<Volume> = moved.into_iter().map(|bound| bound.volume).collect();
+        accept(call, &key, node, &volumes).await?;
+    }
     Ok(with_placement(cluster, &key, result).await)
 }
 
-/// Deletes a Docker volume or an unbound volume with its data, and returns the name of its node. `node` may be empty if only one
-/// node can be meant. Volume bindings do not change.
+/// Fails unless `node` has data in the volumes, and that data belongs to no other slot of their groups.
+async fn check_copied(
+    call: Call<'_>,
+    record: &JobRecord,
+    moved: &[BoundVolume],
+    node: NodeId,
+) -> Result<(), Error> {
+    let key = &record.key;
+    let agents = transfers::agents(call.context, call.caller, &key.namespace)?;
+    let name = agents.name(node);
+
+    for BoundVolume { slot: (group, index), .. } in moved {
+        let is_exclusive =
+            !record.current().job.colocate && record.spec(group).is_some_and(|it| it.needs_node_per_slot());
+        let is_moved = |index: u32| moved.iter().any(|other| other.slot == (group.clone(), index));
+        let mut siblings = record.volumes.iter().filter(|(other, slot, _)| other == group && slot != index);
+        if is_exclusive
+            && let Some((_, other, _)) = siblings.find(|(_, slot, at)| *at == node || is_moved(*slot))
+        {
+            let [own, other] = [*index, other].map(|index| alloc_name(&key.name, group, index));
+            let message = format!("{own} and {other} would write to the same volumes on {name}");
+            return Err(Error::refused(message).hint("name one allocation, and a node that has no other"));
+        }
+    }
+
+    let volumes: Vec<Volume> = moved.iter().map(|bound| bound.volume.clone()).collect();
+    let found = agents.examine(node, &volumes).await?;
+    let is_all_empty = found.iter().all(|(_, found)| !found.has_data());
+    if let Some((volume, _)) =
+        found.iter().find(|(_, found)| is_all_empty || found.content == DataContent::Missing)
+    {
+        let hint = format!("copy the data there first, or give it up with `minijob volume release {key}`");
+        return Err(
+            Error::refused(format!("{} on {name} is missing or empty", volume.source.name())).hint(hint)
+        );
+    }
+    Ok(())
+}
+
+/// Accepts the volumes that do not hold the expected data. Changes nothing if all do.
 ///
 /// # Errors
-/// `invalid` if the node is ambiguous, `refused` if a job or a container uses the volume, or `unavailable` if
-/// the agent does not respond.
-impl Handler for RemoveVolume {
-    async fn handle(self, call: Call<'_>) -> Result<String, Error> {
-        let Call { context, cluster, caller, .. } = call;
-        let Self { name, node } = self;
-        logs::require_leader(cluster, "volume removals")?;
-        let node = node_of_unused_volume(&cluster.snapshot(), &name, &node)?;
-        let target = format!("{name} on {}", cluster.snapshot().node_name(node));
-        cluster.audit(caller, "volume rm", target).await?;
-        let unbound = cluster.snapshot().volumes.unbound(&name, node).cloned();
-        match &unbound {
-            Some(unbound) if unbound.reason != Unbound::Purged || !unbound.volume.is_docker() => {
-                let agents = transfers::agents(context, caller, &unbound.job.namespace)?;
-                agents.run(node, std::slice::from_ref(&unbound.volume), Operation::Remove).await?;
-            }
-            _ => {
-                let request = call.agent_write(agent_request::Kind::RemoveVolume(name.clone()));
-                let error = context.hub.call(node, request, REMOVE_TIMEOUT).await.err();
-                error.filter(|it| it.kind != ErrorKind::NotFound || unbound.is_none()).map_or(Ok(()), Err)?;
-            }
+/// `invalid` if slots on several nodes are affected, and `unavailable` if no node with the volumes responds.
+impl Handler for AcceptVolume {
+    async fn handle(self, call: Call<'_>) -> Result<Vec<String>, Error> {
+        let state = call.cluster.snapshot();
+        let record = transfers::find_job(&state, call.caller, &self.namespace, &self.target)?;
+        let key = &*record.key;
+        call.caller.require_job(Capability::Submit, key)?;
+        record.reject_if_transferring().map_or(Ok(()), Err)?;
+
+        let mut selected = record.system_volumes();
+        selected.retain(|bound| bound.belongs_to(&key.name, &self.target));
+        match state.volumes_of(record, &self.target) {
+            Err(error) if selected.is_empty() => return Err(error),
+            bound => selected.extend(bound.unwrap_or_default()),
         }
-        cluster.propose(Kind::RemoveVolume { name, node }).await?;
-        Ok(cluster.snapshot().node_name(node))
+        if selected.iter().any(|bound| state.nodes.is_up(bound.node)) {
+            selected.retain(|bound| state.nodes.is_up(bound.node));
+        }
+
+        let agents = transfers::agents(call.context, call.caller, &key.namespace)?;
+        let changed = find_changed(&agents, record, selected).await?;
+        let Some((first, _)) = changed.first() else { return Ok(Vec::new()) };
+        if let Some((other, _)) = changed.iter().find(|(other, _)| other.node != first.node) {
+            let [one, other] = [first, other].map(|it| alloc_name(&key.name, &it.slot.0, it.slot.1));
+            let message = format!("several slots of `{key}` have lost their data");
+            return Err(
+                Error::invalid(message).hint(format!("accept each by its name, such as {one} and {other}"))
+            );
+        }
+
+        let volumes: Vec<Volume> = changed.iter().map(|(bound, _)| bound.volume.clone()).collect();
+        for (bound, _) in changed.iter().filter(|(_, content)| *content == DataContent::Missing) {
+            create_missing(&agents, bound).await?;
+        }
+        accept(call, key, first.node, &volumes).await?;
+
+        let describe = |(bound, content): &(BoundVolume, DataContent)| {
+            let is_empty = matches!(content, DataContent::Missing | DataContent::Empty);
+            let data = if is_empty { "the empty volume" } else { "the new data in" };
+            format!("accepted {data} {} on {}", bound.volume.source.name(), agents.name(bound.node))
+        };
+        Ok(changed.iter().map(describe).collect())
     }
 }
 
-fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId, Error> {
-    let mut bindings = views::volume_list(state, |_| true).items;
-    bindings.retain(|binding| binding.volumes.iter().any(|volume| volume == name));
-    let unbound = state.volumes.all_unbound().filter(|(other, ..)| *other == name);
-    let unbound: BTreeSet<NodeId> = unbound.map(|(_, node, _)| node).collect();
-    let candidates: BTreeSet<NodeId> = match node {
-        // A stopped job's own data could be meant too.
-        "" if !unbound.is_empty() && bindings.iter().all(|it| it.state != "released") => unbound,
-        "" if bindings.is_empty() => state.nodes.iter().map(|(id, _)| *id).collect(),
-        "" => bindings.iter().map(|binding| binding.node).collect(),
-        node => [resolve::node(state, node)?.identity.id].into(),
-    };
-    let Some(node) = candidates.first().copied().filter(|_| candidates.len() == 1) else {
-        let error = Error::invalid(format!("cannot determine which node has volume {name}"));
-        return Err(error.hint(format!("run `minijob volume rm {name} --node NODE`")));
-    };
-    // Docker protects a volume only while a container exists, and none exists during a replacement.
-    let unbound = state.volumes.unbound(name, node);
-    let user = match unbound {
-        Some(unbound) => {
-            let record = state.jobs.get(&unbound.job);
-            record.and_then(|record| record.reject_if_transferring()).map_or(Ok(()), Err)?;
-            state.users_of(node, &unbound.volume.source).pop_first().map(|(job, _)| job.to_string())
+/// Returns the volumes that do not hold the expected data, with what they hold instead.
+async fn find_changed(
+    agents: &Agents,
+    record: &JobRecord,
+    mut volumes: Vec<BoundVolume>,
+) -> Result<Vec<(BoundVolume, DataContent)>, Error> {
+    volumes.sort_by_key(BoundVolume::location);
+    volumes.dedup_by_key(|bound| bound.location());
+
+    let mut changed = Vec::new();
+    for bound in volumes {
+        let Some(expected) = record.volumes.id(bound.volume.source.name(), bound.node) else { continue };
+        let Some((_, found)) = agents.examine(bound.node, from_ref(&bound.volume)).await?.pop() else {
+            continue;
+        };
+        if found.verify(expected).is_err() {
+            changed.push((bound, found.content));
         }
-        None => bindings.into_iter().find(|it| it.node == node && it.state != "released").map(|it| it.name),
-    };
-    if user.is_none() && name.starts_with('/') && unbound.is_none() {
-        let message = format!("{name} is neither an old copy nor the volume of a purged job");
-        return Err(Error::refused(message).hint("run `minijob volume list`"));
     }
-    let Some(user) = user else { return Ok(node) };
-    Err(Error::refused(format!("volume {name} is in use by {user}"))
-        .hint("first stop its job with `minijob stop JOB`; for a directory, add `--purge`"))
+    Ok(changed)
+}
+
+/// Creates a missing volume if a start would.
+async fn create_missing(
+    agents: &Agents,
+    BoundVolume { volume, node, .. }: &BoundVolume,
+) -> Result<(), Error> {
+    if volume.create || (volume.is_docker() && !volume.docker.external) {
+        return agents.run(*node, from_ref(volume), Operation::Create).await;
+    }
+    let message = format!("{} does not exist on {}", volume.source.name(), agents.name(*node));
+    Err(Error::refused(message).hint("mount its disk, or create it there and repeat the command"))
+}
+
+async fn accept(call: Call<'_>, key: &JobKey, node: NodeId, volumes: &[Volume]) -> Result<(), Error> {
+    let ids = transfers::agents(call.context, call.caller, &key.namespace)?.mark(node, volumes).await?;
+    if ids.is_empty() {
+        return Ok(());
+    }
+
+    // The request's own ID may belong to a rebinding.
+    let request = RequestId(proto::ids::random_u64().into());
+    Call { request, ..call }.write_job(key, Kind::AcceptData { key: key.clone(), node, ids }).await.map(drop)
+}
+
+/// Returns the nodes on which the volumes of a job's new slots already exist.
+///
+/// # Errors
+/// `refused` if the user must choose between nodes, or if a node that may have the data does not answer.
+pub(super) async fn find_existing(call: Call<'_>, job: &Job) -> Result<Vec<(Slot, NodeId)>, Error> {
+    let state = call.cluster.snapshot();
+    let search = DataSearch::new(&state, job);
+    let requests = search.requests();
+    // A single node leaves no choice, and a follower that serves a stale plan reaches no agent.
+    if requests.is_empty() || state.nodes.len() == 1 || call.cluster.leader_epoch().is_none() {
+        return search.bindings(&BTreeMap::new());
+    }
+
+    let agents = &transfers::agents(call.context, call.caller, &job.key.namespace)?;
+    let replies = try_join_all(requests.iter().map(|(node, volumes)| agents.examine(*node, volumes))).await;
+    let replies = replies.map_err(|error| {
+        let message = format!("cannot find out whether the volumes of `{}` already exist: {error}", job.key);
+        Error::refused(message).hint("try again, or choose the node with `--node NAME`")
+    })?;
+
+    let mut answers = BTreeMap::new();
+    for (node, reply) in requests.keys().zip(replies) {
+        for (volume, found) in reply {
+            answers.insert((volume.source.name().to_owned(), *node), found.content == DataContent::Files);
+        }
+    }
+    search.bindings(&answers)
 }

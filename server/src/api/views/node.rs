@@ -35,11 +35,17 @@ pub fn node_status(state: &State, record: &NodeRecord) -> NodeStatus {
     let mut monitored = record.monitored.to_vec();
     monitored.sort_by_key(|one| one.state != MonitoredState::Down);
     let drain_blockers = server_core::health::drain_blockers(state, record);
+    let evacuation = state.volumes.evacuation(record.identity.id).map(|_| {
+        state
+            .evacuation_wait(record.identity.id)
+            .unwrap_or_else(|| "moving the volumes to other nodes".to_owned())
+    });
     NodeStatus {
         node: node(state, record),
         running,
         waiting,
         drain_blockers,
+        evacuation,
         monitored,
         events,
         revision: state.revision,

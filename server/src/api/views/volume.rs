@@ -6,7 +6,7 @@ use proto::ids::JobKey;
 use proto::names::alloc_name;
 use proto::view::{TransferView, VolumeList, VolumeView};
 use server_core::state::volumes::{Phase, Transfer, Unbound};
-use server_core::state::{JobRecord, State};
+use server_core::state::{Alloc, JobRecord, State};
 
 /// Builds the list of all volume bindings, sorted by job and slot, followed by the unbound volumes.
 #[must_use]
@@ -20,7 +20,7 @@ pub fn volume_list(state: &State, include: impl Fn(&JobKey) -> bool) -> VolumeLi
         volumes: vec![name.to_owned()],
         sizes: Default::default(),
         state: String::from(match it.reason {
-            Unbound::Old => "old copy",
+            Unbound::Old | Unbound::Replaced => "old copy",
             Unbound::Incomplete => "incomplete copy",
             Unbound::Purged => "purged",
         }),
@@ -40,10 +40,14 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
         let is_idle = record.current().job.has_runs() && record.runs.in_progress().next().is_none();
         let transfer = record.active_transfer().filter(|it| it.slots.contains(&(group.to_owned(), index)));
         let phase = transfer.map(|it| it.phase);
+        let failed = record.group(group).and_then(|group| state.allocs.get(group.failed.get(&index)?.last));
+        let lacks_data =
+            is_desired && state.occupant(record, group, index).or(failed).is_some_and(Alloc::lacks_data);
         let status = match record.occupant_of(group, index).or_else(of_run) {
             _ if phase.is_some_and(Phase::is_move) => "moving",
             _ if phase.is_some_and(Phase::is_restore) => "restoring",
             _ if phase.is_some() => "exporting",
+            _ if lacks_data => "missing",
             Some(_) => "used",
             None if !is_desired || record.bound_node(group, index).is_none() => "released",
             None if is_idle => "idle",

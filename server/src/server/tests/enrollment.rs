@@ -215,7 +215,7 @@ async fn enrollment_with_a_new_key_invalidates_the_old_certificate() {
     fixture
         .server()
         .cluster()
-        .propose(Kind::PutJob { job, expected: None, message: String::new() })
+        .propose(Kind::PutJob { job, expected: None, message: String::new(), found: Vec::new() })
         .await
         .unwrap();
     let ended = loop {
@@ -369,7 +369,12 @@ async fn lying_agent_affects_only_its_own_node() {
     let (cluster, mut job) = (fixture.server().cluster(), server_core::testing::job("web", 1));
     job.groups.values_mut().for_each(|it| it.placement.constraints.push("node.name == 'n1'".into()));
     cluster
-        .propose(Kind::PutJob { job: Box::new(job), expected: None, message: String::new() })
+        .propose(Kind::PutJob {
+            job: Box::new(job),
+            expected: None,
+            message: String::new(),
+            found: Vec::new(),
+        })
         .await
         .unwrap();
     fixture.until("the job is placed", |_| cluster.snapshot().allocs.iter().next().is_some()).await;

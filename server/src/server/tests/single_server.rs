@@ -45,7 +45,12 @@ impl PlainServer {
     }
 
     async fn put(&self, name: &str, count: u32) -> Revision {
-        let kind = Kind::PutJob { job: Box::new(job(name, count)), expected: None, message: String::new() };
+        let kind = Kind::PutJob {
+            job: Box::new(job(name, count)),
+            expected: None,
+            message: String::new(),
+            found: Vec::new(),
+        };
         match self.server.cluster().write("test", random_request_id(), kind).await {
             Ok(Outcome::Written { revision, .. }) => revision,
             other => panic!("{other:?}"),
@@ -295,7 +300,8 @@ async fn large_desired_set_is_sent_in_parts() {
     let mut agent = Agent::register(&fixture.connector(), identity, vec![]).await.unwrap();
     let mut large = job("web", 600);
     large.meta.insert("text".into(), "x".repeat(2000));
-    let kind = Kind::PutJob { job: Box::new(large), expected: None, message: String::new() };
+    let kind =
+        Kind::PutJob { job: Box::new(large), expected: None, message: String::new(), found: Vec::new() };
     fixture.server.cluster().write("test", random_request_id(), kind).await.unwrap();
     agent.receive_until("all are assigned", |agent| agent.to_run().len() == 600).await;
     agent.assignments.clear();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use proto::ids::{AllocId, ClusterEpoch, JobVersion, NodeId};
 use proto::model::{AllocStatus, Desired, Group, Job, StopReason};
 use proto::time::millis;
-use proto::wire::{job, v1};
+use proto::wire::{job, status, v1};
 use server_core::state::{Alloc, Role, State, Touched, VersionRecord};
 
 /// Tracks the allocations that an agent has reported and the assignments sent to it in one session.
@@ -30,6 +30,8 @@ enum SentAlloc {
         is_canary: bool,
         /// The sum of the versions of its secrets, which increases when any of them changes.
         secrets: u64,
+        /// Changes when an operator accepts other data.
+        data: u64,
     },
     Stop,
 }
@@ -39,6 +41,8 @@ struct ReportedAlloc {
     /// The cluster epoch in which it was placed.
     epoch: Option<ClusterEpoch>,
     is_terminal: bool,
+    /// Whether it writes to a volume. Only a registration says so.
+    has_data: bool,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -63,14 +67,18 @@ impl DesiredSet {
         reported: impl IntoIterator<Item = (ClusterEpoch, &'a AllocStatus)>,
     ) -> Self {
         let reported = reported.into_iter().map(|(epoch, status)| {
-            (status.id, ReportedAlloc { epoch: Some(epoch), is_terminal: status.state.is_terminal() })
+            let has_data = !status.data.is_empty();
+            (
+                status.id,
+                ReportedAlloc { epoch: Some(epoch), is_terminal: status.state.is_terminal(), has_data },
+            )
         });
         Self { node, cluster_epoch, sent: BTreeMap::new(), reported: reported.collect() }
     }
 
     /// Records a status report. An allocation that is reported as terminal again is released again.
     pub fn record_report(&mut self, id: AllocId, is_terminal: bool) {
-        let first = ReportedAlloc { epoch: self.cluster_epoch, is_terminal };
+        let first = ReportedAlloc { epoch: self.cluster_epoch, is_terminal, has_data: false };
         self.reported.entry(id).or_insert(first).is_terminal = is_terminal;
     }
 
@@ -126,6 +134,8 @@ impl DesiredSet {
             Some(reported) if reported.epoch.is_some_and(|epoch| state.has_removed(epoch, id)) => {
                 if reported.is_terminal {
                     self.release(id, delta)
+                } else if reported.has_data {
+                    self.kill(id, delta)
                 } else {
                     self.stop(id, Duration::ZERO, delta)
                 }
@@ -149,6 +159,7 @@ impl DesiredSet {
             (false, _) => match alloc.desired {
                 Desired::Run if !alloc.lost => self.run(state, alloc, delta),
                 Desired::Run => {}
+                Desired::Stop(_) if state.is_superseded(alloc) => self.kill(alloc.id, delta),
                 Desired::Stop(_) => self.stop(alloc.id, default_shutdown_delay(state, alloc), delta),
             },
         }
@@ -162,6 +173,7 @@ impl DesiredSet {
             is_held: alloc.is_held(),
             is_canary: alloc.is_canary(),
             secrets: secrets.sum(),
+            data: data_checksum(state, alloc),
         };
         if self.sent.get(&alloc.id) == Some(&sent) {
             return;
@@ -185,6 +197,15 @@ impl DesiredSet {
                 default_shutdown_delay_ms: millis(default_delay),
                 ..v1::Assignment::default()
             });
+        }
+    }
+
+    /// Stops an allocation whose slot has gone on with other data.
+    fn kill(&mut self, id: AllocId, delta: &mut Delta) {
+        let sent = delta.assignments.len();
+        self.stop(id, Duration::ZERO, delta);
+        if let Some(stop) = delta.assignments.get_mut(sent) {
+            stop.is_superseded = true;
         }
     }
 
@@ -212,12 +233,29 @@ pub(super) fn stops_for_refused(
         alloc.node == node && (is_replaced || is_stopped)
     };
     let (mut set, mut delta) = (DesiredSet::new(node, None, []), Delta::default());
-    for (epoch, AllocStatus { id, .. }) in reported.iter().filter(|(_, status)| !status.state.is_terminal()) {
-        if is_clone || state.has_removed(*epoch, *id) || state.allocs.get(*id).is_some_and(is_unwanted) {
+    for (epoch, AllocStatus { id, data, .. }) in
+        reported.iter().filter(|(_, status)| !status.state.is_terminal())
+    {
+        let alloc = state.allocs.get(*id).filter(|alloc| alloc.node == node);
+        let is_surplus = is_clone || state.has_removed(*epoch, *id);
+        let has_moved = |alloc: &Alloc| {
+            let bound = state.jobs.get(&alloc.job).and_then(|job| job.bound_node(&alloc.group, alloc.index));
+            state.is_superseded(alloc) && (bound.is_some() || is_unwanted(alloc))
+        };
+
+        if (is_surplus && !data.is_empty()) || alloc.is_some_and(has_moved) {
+            set.kill(*id, &mut delta);
+        } else if is_surplus || alloc.is_some_and(is_unwanted) {
             set.stop(*id, Duration::ZERO, &mut delta);
         }
     }
     delta
+}
+
+fn data_checksum(state: &State, alloc: &Alloc) -> u64 {
+    let Some((record, spec)) = state.jobs.get(&alloc.job).zip(state.spec_of(alloc)) else { return 0 };
+    let ids = state.expected_data(record, &alloc.group, spec, alloc.index, alloc.node);
+    ids.values().filter_map(|id| id.mark.or(id.file_system)).fold(0, u64::wrapping_add)
 }
 
 /// Builds the spec of an allocation for its agent. Returns `None` if its job version or run is no longer stored.
@@ -254,6 +292,7 @@ pub(crate) fn group_spec(
 ) -> v1::AllocSpec {
     let key = &version.job.key;
     let resolved = state.with_borrowed_volumes(&key.namespace, group, node);
+    let data = state.jobs.get(key).map(|record| state.expected_data(record, name, group, index, node));
     v1::AllocSpec {
         namespace: key.namespace.clone(),
         job: key.name.clone(),
@@ -262,6 +301,7 @@ pub(crate) fn group_spec(
         index,
         meta: version.job.meta.clone(),
         spec: Some(job::group_to_wire(resolved.as_ref().unwrap_or(group))),
+        data: status::data_to_wire(&data.unwrap_or_default()),
         uid: state.job_uids.get(key).unwrap_or(0),
         dependencies: version.job.dependencies_of(name).into_iter().collect(),
         ..v1::AllocSpec::default()

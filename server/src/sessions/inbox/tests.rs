@@ -64,6 +64,7 @@ fn oversized_report_loses_only_its_output() {
         tasks,
         ports: [("http".to_owned(), 20_000)].into(),
         origin: None,
+        data: Default::default(),
     };
     let (status, bytes) = read(report).unwrap();
     assert!(bytes <= STATUS_BYTES_MAX, "{bytes} bytes");

@@ -121,6 +121,7 @@ impl Cluster {
         self.seq += 1;
         AllocStatus {
             origin: None,
+            data: BTreeMap::new(),
             id,
             seq: self.seq,
             state: AllocState::Running,

@@ -314,6 +314,7 @@ impl<'a> Advisor<'a> {
                 format!("{}; {hint}", counts.join(", "))
             }
             ConstraintViolation::StaleData => "find the copy with `minijob volume list`, and delete it with `minijob volume rm`".to_owned(),
+            ConstraintViolation::ForeignData => "add a node, or set `multi_writer: true` on the volume if several allocations may write to one directory".to_owned(),
             ConstraintViolation::NoValue | ConstraintViolation::SameValue => match self.scale_down_hint() {
                 Some(scale_hint) => format!("add a node with another value, {scale_hint}"),
                 None => "add a node with another value".to_owned(),

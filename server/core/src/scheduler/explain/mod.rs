@@ -143,6 +143,9 @@ fn describe_constraint(request: &Request, rule: ConstraintViolation, nodes: &str
         },
         ConstraintViolation::NoValue => format!("{nodes} {has} no `{distinct}`, which must be distinct"),
         ConstraintViolation::StaleData => format!("{nodes} {has} an old or incomplete copy of its volumes"),
+        ConstraintViolation::ForeignData => {
+            format!("{nodes} {has} the data of another allocation in its volumes")
+        }
         ConstraintViolation::SameValue if distinct == "node" => {
             format!("{nodes} already {has} an allocation of the group")
         }

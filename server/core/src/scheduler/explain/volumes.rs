@@ -66,8 +66,7 @@ pub(crate) fn advice(
     let first = match reason {
         FilterReason::Down => {
             return Some(format!(
-                "restart the agent on {name}; if the host will not return, run `minijob volume restore {key} NODE`, restore the \
-                 last backup with a restore job or `minijob volume import {key}`, and run `minijob volume restore {key} --finish`"
+                "restart the agent on {name}; if the host will not return, restore a backup with `minijob volume restore {key} --from FILE`"
             ));
         }
         FilterReason::Cordoned if capacity.state.nodes.is_draining(bound_node) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jobspec::expr::{Expr, NodeAttributes, Path};
 use proto::ids::NodeId;
-use proto::model::Group;
+use proto::model::{Group, Job};
 
 use super::cache::FeasibilityCache;
 use crate::state::{Alloc, Class, State};
@@ -20,6 +20,10 @@ pub(crate) struct Constraints {
     namespace: String,
     /// The nodes with an old or incomplete copy of the volumes.
     stale_data: BTreeSet<NodeId>,
+    /// The nodes on which another slot uses the volumes.
+    foreign_data: BTreeSet<NodeId>,
+    /// Whether each placement adds its node to those.
+    has_node_per_slot: bool,
     constraints: Vec<Rule>,
     affinities: Vec<(Rule, i64)>,
     /// The attribute that must differ between allocations, and the values already in use.
@@ -38,6 +42,7 @@ pub(crate) enum ConstraintViolation {
     Pin,
     NoVolume,
     StaleData,
+    ForeignData,
     /// The constraint with this index does not match.
     Constraint(usize),
     /// The node lacks the attribute that must be distinct.
@@ -83,6 +88,8 @@ impl Constraints {
             volumes: group.host_volumes().map(str::to_owned).collect(),
             namespace: namespace.to_owned(),
             stale_data: state.nodes_with_stale_data(namespace, group),
+            foreign_data: BTreeSet::new(),
+            has_node_per_slot: false,
             constraints: group.all_constraints().map(|text| Rule::new(text, state, cache)).collect(),
             affinities: affinities
                 .map(|it| (Rule::new(&it.when, state, cache), i64::from(it.weight)))
@@ -95,18 +102,37 @@ impl Constraints {
         rules
     }
 
+    /// Keeps each slot of a group off the nodes of the `others`, if they would write to the same directory.
+    pub(crate) fn with_node_per_slot<'a>(
+        mut self,
+        job: &Job,
+        group: &Group,
+        others: impl Iterator<Item = &'a Alloc>,
+    ) -> Self {
+        self.has_node_per_slot = group.count > 1 && !job.colocate && group.needs_node_per_slot();
+        if self.has_node_per_slot {
+            self.foreign_data.extend(others.map(|alloc| alloc.node));
+        }
+        self
+    }
+
+    pub(crate) fn exclude_foreign_data(&mut self, nodes: BTreeSet<NodeId>) {
+        self.foreign_data.extend(nodes);
+    }
+
     /// Returns whether no rule can exclude a node.
     pub(crate) fn is_empty(&self) -> bool {
         self.pin.is_none()
             && self.stale_data.is_empty()
+            && self.foreign_data.is_empty()
             && self.volumes.is_empty()
             && self.constraints.is_empty()
-            && self.distinct.is_none()
+            && !self.is_exclusive()
     }
 
     /// Returns whether one placement can rule out other nodes.
     pub(crate) fn is_exclusive(&self) -> bool {
-        self.distinct.is_some()
+        self.distinct.is_some() || self.has_node_per_slot
     }
 
     /// Returns, by class index, whether each class passes the rules that do not depend on the individual
@@ -133,7 +159,8 @@ impl Constraints {
     pub(crate) fn needs_node_check(&self) -> bool {
         self.pin.is_some()
             || !self.stale_data.is_empty()
-            || self.distinct.is_some()
+            || !self.foreign_data.is_empty()
+            || self.is_exclusive()
             || self.constraints.iter().any(Rule::is_node_specific)
     }
 
@@ -159,6 +186,9 @@ impl Constraints {
         }
         if let Some(failed) = self.constraints.iter().position(|rule| !rule.matches(state, class, node)) {
             return Some(ConstraintViolation::Constraint(failed));
+        }
+        if self.foreign_data.contains(&node) {
+            return Some(ConstraintViolation::ForeignData);
         }
         let (path, taken) = self.distinct.as_ref()?;
         match attribute_value(state, path, class, node) {
@@ -187,8 +217,11 @@ impl Constraints {
         matching.map(|(_, weight)| weight).sum()
     }
 
-    /// Records an allocation of the group on `node`, for `distinct`.
+    /// Records an allocation of the group on `node`, for the rules that keep its allocations apart.
     pub(crate) fn record_placement(&mut self, state: &State, node: NodeId) {
+        if self.has_node_per_slot {
+            self.foreign_data.insert(node);
+        }
         let Some((path, taken)) = &mut self.distinct else { return };
         taken.extend(state.nodes.class_of(node).and_then(|class| attribute_value(state, path, class, node)));
     }

@@ -64,7 +64,8 @@ impl Request {
             takes_over: None,
             impaired: impaired.map(|node| node.identity.id).collect(),
             precedence: Precedence::of(record),
-            constraints: Constraints::new(state, &record.key.namespace, spec, others, cache),
+            constraints: Constraints::new(state, &record.key.namespace, spec, others.clone(), cache)
+                .with_node_per_slot(&version.job, spec, others),
             version: version.clone(),
         })
     }
@@ -83,7 +84,8 @@ impl Request {
             need: old.additional(self.spec().resources()),
             static_ports: ports.filter(|port| !state.hands_over_port(old, *port)).collect(),
             takes_over: Some(old.id),
-            constraints: Constraints::new(state, &record.key.namespace, self.spec(), others, cache),
+            constraints: Constraints::new(state, &record.key.namespace, self.spec(), others.clone(), cache)
+                .with_node_per_slot(&self.version.job, self.spec(), others),
             ..self.clone()
         }
     }

@@ -127,7 +127,12 @@ fn completed_condition_waits_for_a_job_submitted_later() {
     check(&world, "2 of web.web wait: waiting for job `migrate`, which does not exist");
     world.settle();
     let mut changes = Changes::default();
-    let put = Kind::PutJob { job: Box::new(batch("migrate", 1)), expected: None, message: String::new() };
+    let put = Kind::PutJob {
+        job: Box::new(batch("migrate", 1)),
+        expected: None,
+        message: String::new(),
+        found: Vec::new(),
+    };
     changes.merge(world.apply(put).changes);
     assert!(changes.jobs.contains(&key("web")), "the dependent job is marked as changed");
     world.settle_healthy();

@@ -47,10 +47,10 @@ fn interrupted_move_leaves_the_slot_on_its_source() {
         for phase in [Phase::Copying, Phase::Waiting, Phase::Switching] {
             let world = &mut running(db(1));
             assert!(begin(world, Phase::Checking, 1) && step(world, Step::Advance(phase, String::new())));
-            assert!(!step(world, Step::Finish), "the slot still runs");
+            assert!(!step(world, Step::Finish(Default::default())), "the slot still runs");
             assert_eq!(settled_on(world), (phase != Phase::Switching).then_some(0));
             interrupt(world);
-            assert!(!step(world, Step::Finish));
+            assert!(!step(world, Step::Finish(Default::default())));
             assert_eq!(settled_on(world), Some(0));
         }
     }
@@ -61,7 +61,7 @@ fn no_slot_starts_on_an_old_copy() {
     let world = &mut running(db(1));
     assert!(begin(world, Phase::Checking, 1) && step(world, Step::Advance(Phase::Switching, String::new())));
     assert_eq!(settled_on(world), None);
-    assert!(step(world, Step::Finish));
+    assert!(step(world, Step::Finish(Default::default())));
     assert_eq!(settled_on(world), Some(1));
     world.put(db(3));
     world.settle_healthy();
@@ -82,9 +82,11 @@ fn restore_admits_only_its_job_and_ends_only_after_a_success() {
     for (priority, state) in [(1, AllocState::Failed), (2, AllocState::Complete)] {
         world.put(Job { priority, ..with_volume(batch("restore", 1), of(true)) });
         assert_eq!((settled_on(world), world.live("backup")), (None, vec![]));
-        assert!(wait_message(world).contains("being restored") && !step(world, Step::Finish));
+        assert!(
+            wait_message(world).contains("being restored") && !step(world, Step::Finish(Default::default()))
+        );
         world.report(1, AllocStatus::new(world.live("restore")[0], 99, state, Vec::new()));
-        assert_eq!(step(world, Step::Finish), state == AllocState::Complete);
+        assert_eq!(step(world, Step::Finish(Default::default())), state == AllocState::Complete);
         world.advance(3_600_000);
     }
     assert_eq!((settled_on(world), world.allocs_on(1).len()), (Some(1), 2));

@@ -130,14 +130,19 @@ fn every_replacement_is_placed_on_the_bound_node() {
     });
     let others: Vec<Kind> = vec![
         Kind::RestartJob { key: key(), group: None, at_once: false },
-        Kind::PutJob { job: Box::new(changed), expected: None, message: String::new() },
+        Kind::PutJob { job: Box::new(changed), expected: None, message: String::new(), found: Vec::new() },
         Kind::StopJob { key: key(), purge: false },
         Kind::StartJob { key: key() },
         Kind::ScaleJob { key: key(), group: String::new(), count: 0 },
         Kind::ScaleJob { key: key(), group: String::new(), count: 1 },
         // Remove the group, then restore it.
-        Kind::PutJob { job: Box::new(renamed(db(1))), expected: None, message: String::new() },
-        Kind::PutJob { job: Box::new(db(1)), expected: None, message: String::new() },
+        Kind::PutJob {
+            job: Box::new(renamed(db(1))),
+            expected: None,
+            message: String::new(),
+            found: Vec::new(),
+        },
+        Kind::PutJob { job: Box::new(db(1)), expected: None, message: String::new(), found: Vec::new() },
     ];
     for kind in others {
         let command = format!("{kind:?}");

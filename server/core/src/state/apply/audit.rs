@@ -99,6 +99,7 @@ impl State {
             }
             // Their handlers write the entry before an agent touches any data.
             Kind::TransferVolumes { .. } | Kind::RemoveVolume { .. } => return None,
+            Kind::AcceptData { key, node: id, .. } => ("volume accept", format!("{} on {}", name(key), node(id))),
             Kind::ChangeAlerts(change) => alert_change(change)?,
             Kind::NodeEligibility { node: id, eligibility: Eligibility::Eligible } => ("node uncordon", node(id)),
             Kind::NodeEligibility { node: id, .. } => ("node cordon", node(id)),

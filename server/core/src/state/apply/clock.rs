@@ -248,7 +248,7 @@ fn visit_node(node: &mut NodeRecord, visit: Visitor<'_>) {
     maintenance_until.iter_mut().for_each(|time| visit(Timer, time));
     Arc::make_mut(monitored).iter_mut().for_each(|resource| visit(Record, &mut resource.since));
     if let Some(Drain {
-        started_at, deadline, completed_at, actor: _, message: _, was_cordoned: _, until_return: _, overdue: _,
+        started_at, deadline, completed_at, actor: _, message: _, was_cordoned: _, until_return: _, overdue: _, is_forced: _,
         maintenance_timeout: _,
     }) = drain
     {

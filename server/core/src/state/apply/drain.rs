@@ -13,7 +13,7 @@ use crate::state::{Changes, Drain, DrainAction, DrainStep, RolloutReason, State}
 
 impl State {
     /// Applies one drain step. Repeating a step changes nothing.
-    pub(super) fn drain_node(
+    pub(in crate::state) fn drain_node(
         &mut self,
         id: NodeId,
         step: DrainStep,
@@ -23,10 +23,16 @@ impl State {
         self.require_node(id)?;
         let changed = match step {
             DrainStep::Begin { deadline, maintenance_timeout, message } => {
+                self.cancel_evacuation(id, changes);
                 let has_begun = self.begin_drain(id, deadline, message, actor, changes);
                 self.extend_maintenance(id, maintenance_timeout, actor, changes) || has_begun
             }
-            DrainStep::Cancel => self.cancel_drain(id, actor, changes),
+            DrainStep::Cancel => {
+                let was_evacuating = self.cancel_evacuation(id, changes);
+                self.cancel_drain(id, actor, changes) || was_evacuating
+            }
+            DrainStep::Evacuate(evacuation) => self.begin_evacuation(id, evacuation, changes),
+            DrainStep::Evacuated { failure } => return self.end_evacuation(id, failure, changes),
             DrainStep::Advance => self.advance_drain(id, changes),
         };
         Ok(self.written(changed))
@@ -72,6 +78,7 @@ impl State {
             until_return,
             completed_at: None,
             overdue: false,
+            is_forced: deadline == Some(Duration::ZERO),
         });
         node.renew_maintenance(now);
         drop(node);

@@ -95,6 +95,7 @@ impl State {
         fail_on(self.reject_change_of_runs(record, &job))?;
         fail_on(self.reject_if_spread(record, &job))?;
         fail_on(self.reject_route_conflict(&job, &[]))?;
+        fail_on(self.reject_foreign_volume(&job))?;
         fail_on(record.reject_change_in_restore(&job))?;
         fail_on(self.reject_if_out_of_addresses(&job))?;
         let mut record = record;
@@ -123,6 +124,7 @@ impl State {
     fn create_job(&mut self, job: Job, actor: String, message: String, changes: &mut Changes) -> ApplyResult {
         fail_on(self.reject_if_out_of_addresses(&job))?;
         fail_on(self.reject_route_conflict(&job, &[]))?;
+        fail_on(self.reject_foreign_volume(&job))?;
         self.assign_addresses(&job);
         let key = job.key.clone();
         let first = self.new_version(None, job, actor, message);
@@ -272,6 +274,10 @@ impl State {
         changes: &mut Changes,
     ) -> ApplyResult {
         let record = self.require_job(key)?;
+        // Only the job's record knows where a restore has put the previous data.
+        if purge && record.active_transfer().is_some_and(|transfer| transfer.restore.is_some()) {
+            fail_on(record.reject_if_transferring())?;
+        }
         let (was_running, is_unchanged) = (!record.stopped, record.stopped && (record.purge || !purge));
         let stops_unknown = self.stop_unknown_of(key, actor, changes);
         if is_unchanged {
@@ -320,8 +326,7 @@ fn version_mismatch(key: &JobKey, current: JobVersion, expected: JobVersion) -> 
 fn sync_groups(record: &mut JobRecord, previous: &VersionRecord, was_stopped: bool, is_retry: bool) {
     let current = record.current().clone();
     record.inherit_bindings(previous);
-    let versions = &record.versions;
-    record.volumes.retain_groups(|name| versions.iter().any(|it| it.job.groups.contains_key(name)));
+    record.prune_volumes();
     record.groups.retain(|name, _| current.spec_version.contains_key(name));
     for (name, spec) in &current.job.groups {
         let group = record.groups.entry(name.clone()).or_default();

@@ -125,10 +125,11 @@ impl State {
             Kind::StepClock { to } => self.step_clock(to, changes),
             Kind::Tick => Outcome::Done,
             Kind::Audit(entries) => self.append_audit(entries),
-            Kind::PutJob { mut job, expected, message } => {
+            Kind::PutJob { mut job, expected, message, found } => {
                 // Another command may have updated the digests since this one was proposed.
                 images::carry_over(self.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
-                self.submit_job(*job, expected, actor, message, changes)?
+                let key = job.key.clone();
+                self.submit_job(*job, expected, actor, message, changes).inspect(|_| self.bind_found_volumes(&key, found, changes))?
             }
             Kind::StopJob { key, purge } => self.stop_job(&key, purge, &actor, changes)?,
             Kind::ScaleJob { key, group, count } => self.scale_job(&key, &group, count, actor, changes)?,
@@ -152,6 +153,7 @@ impl State {
             Kind::ChangeAlerts(change) => self.change_alerts(*change, &actor, changes)?,
             Kind::RebindVolume { key, group, index, to } => self.rebind_volumes(&key, (group.as_deref(), index), to, &actor, changes)?,
             Kind::TransferVolumes { key, id, step } => self.step_transfer(&key, id, *step, changes)?,
+            Kind::AcceptData { key, node, ids } => self.accept_data(&key, node, ids, &actor, changes)?,
             Kind::RemoveVolume { name, node } => self.remove_unbound_volume(name, node, changes),
             Kind::DrainNode { node, step } => self.drain_node(node, step, &actor, changes)?,
             Kind::PurgeNode { node } => self.purge_node(node, &actor, changes)?,

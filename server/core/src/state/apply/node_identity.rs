@@ -25,7 +25,7 @@ impl State {
         Outcome::Done
     }
 
-    pub(super) fn set_condition(
+    pub(in crate::state) fn set_condition(
         &mut self,
         node: NodeId,
         name: &str,

@@ -281,7 +281,7 @@ impl State {
     }
 
     /// Stops an allocation outside of a handover.
-    pub(super) fn request_stop(&mut self, id: AllocId, reason: StopReason, changes: &mut Changes) {
+    pub(in crate::state) fn request_stop(&mut self, id: AllocId, reason: StopReason, changes: &mut Changes) {
         let alloc = self.allocs.get(id).filter(|it| !it.is_terminal() && it.desired == Desired::Run);
         let Some(alloc) = alloc.cloned() else { return };
         if !alloc.is_occupant() {

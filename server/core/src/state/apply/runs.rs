@@ -21,7 +21,7 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(300);
 
 impl State {
     /// Creates a run for `trigger` or `dispatch`, unless a kept run has the same idempotency key.
-    pub(super) fn start_run(
+    pub(in crate::state) fn start_run(
         &mut self,
         key: &JobKey,
         parameters: BTreeMap<String, String>,
@@ -102,7 +102,7 @@ impl State {
 
     /// Cancels the runs of a stopped job that have no allocation, and gives up the unreachable ones. The others end when
     /// their allocation has exited. Forgets the job's problems, so that the next start begins without an alert.
-    pub(super) fn cancel_waiting_runs(&mut self, key: &JobKey, changes: &mut Changes) {
+    pub(in crate::state) fn cancel_waiting_runs(&mut self, key: &JobKey, changes: &mut Changes) {
         if let Some(record) = self.jobs.get_mut(key) {
             record.runs.problems = Default::default();
         }

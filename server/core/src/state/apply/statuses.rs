@@ -96,10 +96,7 @@ impl State {
             }
         }
         changes.jobs.insert(after.job.as_ref().clone());
-        if (!before.has_started() && after.has_started()) || before.kept_volumes().ne(after.kept_volumes()) {
-            self.bind_volumes(id);
-        }
-        self.note_restore_result(id);
+        self.observe_volumes(&before, &after, status.data);
         self.record_task_events(&before, &after, changes);
         let is_changed =
             before.passing_since != after.passing_since || before.is_passing() != after.is_passing();

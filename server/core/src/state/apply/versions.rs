@@ -61,7 +61,12 @@ impl State {
     }
 
     /// Starts a stopped job with its current specification and the current secrets. Does nothing if the job is not stopped.
-    pub(super) fn start_job(&mut self, key: &JobKey, actor: &str, changes: &mut Changes) -> ApplyResult {
+    pub(in crate::state) fn start_job(
+        &mut self,
+        key: &JobKey,
+        actor: &str,
+        changes: &mut Changes,
+    ) -> ApplyResult {
         let record = self.require_job(key)?.clone();
         if !record.stopped {
             return Ok(self.job_written(key, false));

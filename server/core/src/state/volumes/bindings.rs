@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::JobVolumes;
 use crate::state::codec::rows;
+use crate::state::table::retain;
 use crate::state::{Alloc, JobRecord, State, VersionRecord};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +29,12 @@ struct Binding {
 }
 
 impl JobVolumes {
+    /// Returns whether a slot of the group is bound or was released.
+    #[must_use]
+    pub fn has_had_data(&self, group: &str) -> bool {
+        self.groups.contains_key(group) || self.released.keys().any(|(name, _)| name == group)
+    }
+
     /// Returns the node that holds a slot's volumes.
     #[must_use]
     pub fn get(&self, group: &str, index: u32) -> Option<NodeId> {
@@ -70,6 +77,7 @@ impl JobVolumes {
         node: NodeId,
         kept: impl IntoIterator<Item = &'k String>,
     ) {
+        self.released.remove(&(group.to_owned(), index));
         let mut all: BTreeSet<String> = self.kept(group, index).cloned().collect();
         all.extend(kept.into_iter().cloned());
         self.groups.entry(group.to_owned()).or_default().slots.insert(index, Binding { node, kept: all });
@@ -77,7 +85,9 @@ impl JobVolumes {
 
     pub(in crate::state) fn release(&mut self, group: &str, index: u32) {
         let Some(GroupBindings { slots }) = self.groups.get_mut(group) else { return };
-        slots.remove(&index);
+        if let Some(binding) = slots.remove(&index) {
+            self.released.insert((group.to_owned(), index), binding.node);
+        }
         if slots.is_empty() {
             self.groups.remove(group);
         }
@@ -85,18 +95,28 @@ impl JobVolumes {
 
     /// Removes the bindings to a purged node.
     pub(in crate::state) fn release_node(&mut self, node: NodeId) {
+        retain(&mut self.ids, |(_, other), _| *other != node);
         for (group, index, _) in self.clone().iter().filter(|(_, _, bound)| *bound == node) {
             self.release(group, index);
         }
     }
-
-    /// Drops the bindings of the groups for which `is_known` returns false.
-    pub(in crate::state) fn retain_groups(&mut self, is_known: impl Fn(&str) -> bool) {
-        self.groups.retain(|group, _| is_known(group));
-    }
 }
 
 impl JobRecord {
+    /// Drops the records about the groups and volumes that no retained version has.
+    pub(in crate::state) fn prune_volumes(&mut self) {
+        let groups = || self.versions.iter().flat_map(|version| &version.job.groups);
+        let is_known = |group: &String| groups().any(|(name, _)| name == group);
+        self.volumes.groups.retain(|group, _| is_known(group));
+        retain(&mut self.volumes.released, |(group, _), _| is_known(group));
+
+        let declared = groups().flat_map(|(_, spec)| spec.data_volumes()).map(|volume| volume.source.name());
+        let kept =
+            self.volumes.groups.values().flat_map(|group| group.slots.values()).flat_map(|slot| &slot.kept);
+        let names: BTreeSet<&str> = declared.chain(kept.map(String::as_str)).collect();
+        retain(&mut self.volumes.ids, |(name, _), _| names.contains(name.as_str()));
+    }
+
     /// Gives each group that uses a volume of a removed group, and did not use it in `previous`, the bindings of that
     /// group. Kept anonymous volumes are not inherited, because they belong to the group's name.
     pub(in crate::state) fn inherit_bindings(&mut self, previous: &VersionRecord) {
@@ -174,6 +194,63 @@ impl JobRecord {
 }
 
 impl State {
+    /// Returns the nodes on which a slot without a binding would start on data that is not its own. The live
+    /// allocations of its group are left to the scheduler's constraints.
+    #[must_use]
+    pub fn nodes_with_foreign_data(&self, record: &JobRecord, group: &str, spec: &Group) -> BTreeSet<NodeId> {
+        let mut nodes = BTreeSet::new();
+        let is_exclusive = spec.needs_node_per_slot() && !record.current().job.colocate;
+        if is_exclusive {
+            let is_empty = |name: &str, index| name == group && record.occupant_of(group, index).is_none();
+            let waiting = record.volumes.iter().filter(|(name, index, _)| is_empty(name, *index));
+            nodes.extend(waiting.map(|(.., node)| node));
+        }
+
+        // Any other slot may be meant to share the volume of another group or job. A released one has not done so.
+        for (slot, left) in record.volumes.released.iter().filter(|((name, _), _)| name == group) {
+            let copies = self.volumes.all_unbound().filter(|(.., copy)| copy.tag.is_none());
+            let earlier = copies.filter(|(.., copy)| copy.job == *record.key && copy.slot == *slot);
+            nodes.extend(earlier.map(|(_, node, _)| node).filter(|node| node != left));
+
+            if is_exclusive {
+                let bound = self.jobs.values().flat_map(|other| self.bound_volumes(other));
+                let taken = bound.filter(|other| spec.writes_to(&other.volume.source));
+                nodes.extend(taken.map(|other| other.node).filter(|node| node != left));
+            }
+        }
+        nodes
+    }
+
+    /// Returns whether the slot of an allocation now has its data on another node.
+    #[must_use]
+    pub fn is_superseded(&self, alloc: &Alloc) -> bool {
+        let Some(record) = self.jobs.get(&alloc.job) else { return false };
+        let bound = record.bound_node(&alloc.group, alloc.index);
+        alloc.lost && record.is_tied_to_data(alloc) && bound != Some(alloc.node)
+    }
+
+    /// Returns the other replicas that must be healthy before a planned stop of a healthy allocation with data, which
+    /// nothing can replace. The result is empty if fewer than `migrate.max_parallel` are unavailable.
+    #[must_use]
+    pub fn awaited_replicas(&self, alloc: &Alloc) -> Vec<(u32, NodeId)> {
+        let Some(record) = self.jobs.get(&alloc.job) else { return Vec::new() };
+        let Some(spec) = record.spec(&alloc.group) else { return Vec::new() };
+        let is_serving = |alloc: &Alloc| alloc.healthy && alloc.is_active();
+        if !is_serving(alloc) || spec.kind.is_batch() || !record.is_tied_to_data(alloc) {
+            return Vec::new();
+        }
+
+        let serving = self.active_allocs(record, &alloc.group).filter(|other| is_serving(other)).count();
+        let missing = (record.count(&alloc.group) as usize).saturating_sub(serving);
+        let unavailable = record.volumes.iter().filter(|(group, index, node)| {
+            *group == &*alloc.group
+                && *node != alloc.node
+                && !self.occupant(record, group, *index).is_some_and(is_serving)
+        });
+        let unavailable: Vec<_> = unavailable.map(|(_, index, node)| (index, node)).take(missing).collect();
+        if unavailable.len() < spec.migrate.max_parallel as usize { Vec::new() } else { unavailable }
+    }
+
     /// Returns the kept anonymous volumes that a slot needs. Those of earlier versions count until all tasks of
     /// a stable version have started without them.
     #[must_use]

@@ -23,6 +23,14 @@ pub struct BoundVolume {
 }
 
 impl BoundVolume {
+    /// Returns whether `target` names the volume's job, group or slot.
+    #[must_use]
+    pub fn belongs_to(&self, job: &str, target: &str) -> bool {
+        let (group, index) = &self.slot;
+        let names = [job.to_owned(), group_name(job, group).to_string(), format!("{job}.{group}")];
+        names.iter().any(|name| target == name || target == format!("{name}.{index}"))
+    }
+
     /// Returns the volume's name on its node, and that node.
     #[must_use]
     pub fn location(&self) -> (String, NodeId) {
@@ -55,11 +63,8 @@ impl State {
     /// # Errors
     /// `not_found` if there is none.
     pub fn volumes_of(&self, record: &JobRecord, target: &str) -> Result<Vec<BoundVolume>, Error> {
-        let (job, mut all) = (&record.key.name, self.bound_volumes(record));
-        all.retain(|BoundVolume { slot: (group, index), .. }| {
-            let names = [job.clone(), group_name(job, group).to_string(), format!("{job}.{group}")];
-            names.iter().any(|name| target == name || target == format!("{name}.{index}"))
-        });
+        let mut all = self.bound_volumes(record);
+        all.retain(|volume| volume.belongs_to(&record.key.name, target));
         if all.is_empty() {
             let message = format!("`{target}` has no local volumes, or has never started");
             return Err(Error::not_found(message).hint("run `minijob volume list`"));

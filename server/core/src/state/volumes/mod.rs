@@ -2,6 +2,8 @@
 
 mod apply;
 mod bindings;
+mod evacuation;
+mod identity;
 mod lookup;
 mod transfer;
 mod unbound;
@@ -10,11 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(super) use bindings::has_run;
+pub use evacuation::Evacuation;
 use imbl::OrdMap;
 pub use lookup::{BoundVolume, Slot};
 use proto::ids::NodeId;
+use proto::model::DataId;
 use serde::{Deserialize, Serialize};
-pub use transfer::{Access, Phase, Step, Transfer, Writer};
+pub use transfer::{Access, Phase, Restore, Source, Step, Transfer, Writer};
 pub use unbound::{Unbound, UnboundVolume};
 
 use super::codec::rows;
@@ -26,6 +30,9 @@ pub struct Volumes {
     /// By the name or path of the volume, and by node.
     #[serde(with = "rows")]
     unbound: OrdMap<(String, NodeId), Arc<UnboundVolume>>,
+    /// The drains that wait until the volumes of their nodes have moved.
+    #[serde(with = "rows")]
+    evacuations: OrdMap<NodeId, Evacuation>,
 }
 
 /// The records about the volumes of one job.
@@ -34,5 +41,11 @@ pub struct Volumes {
 pub struct JobVolumes {
     /// The node that holds each slot's local volumes, by group.
     groups: BTreeMap<String, bindings::GroupBindings>,
+    /// The data on which the job's tasks have run, by the name or path of the volume, and by node.
+    #[serde(with = "rows")]
+    ids: OrdMap<(String, NodeId), DataId>,
+    /// The node that each released slot was bound to, until the slot has data again.
+    #[serde(with = "rows")]
+    released: OrdMap<Slot, NodeId>,
     transfer: Option<Arc<Transfer>>,
 }

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proto::ids::{AllocId, JobVersion, NodeId};
-use proto::model::{Group, Volume, VolumeSource};
+use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
+use proto::model::{DataIds, Group, Volume, VolumeSource};
 use serde::{Deserialize, Serialize};
 
 use super::Slot;
@@ -28,6 +28,45 @@ pub struct Transfer {
     pub message: String,
     /// The last writer of each volume in a restore, by the volume's name on its node.
     pub writers: BTreeMap<String, Writer>,
+    /// Present for a restore, but not for an import outside of one.
+    pub restore: Option<Box<Restore>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    pub source: Source,
+    /// The volumes that are emptied and filled. On another node, these are all volumes of the transfer.
+    pub volumes: Vec<Volume>,
+    /// Names the data that they held before.
+    pub tag: String,
+    pub allow_empty: bool,
+    /// Whether the job was stopped at the beginning, and starts after a success.
+    pub starts_job: bool,
+    /// The run of [`Source::Job`], once the volumes are empty.
+    pub run: Option<u64>,
+    /// The reason for [`Phase::Reverting`].
+    pub failure: String,
+}
+
+/// What fills the volumes in a restore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Source {
+    /// The user, who then finishes the restore.
+    Manual,
+    Job {
+        key: JobKey,
+        parameters: BTreeMap<String, String>,
+    },
+    /// The data that an earlier restore has set aside under this tag.
+    OldCopy(String),
+}
+
+impl Restore {
+    /// Returns the name under which the previous data of a volume is listed.
+    #[must_use]
+    pub fn old_copy(&self, volume: &Volume) -> String {
+        format!("{}@{}", volume.source.name(), self.tag)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,9 +80,13 @@ pub enum Phase {
     /// A move stops the slots, and copies what has changed.
     Switching,
     Exporting,
-    /// The slots wait for the user to fill the volumes and finish the restore.
+    /// A restore stops the slots, and sets the data on its node aside.
+    Emptying,
+    /// The slots are bound to the restore's node, and wait until the volumes are filled.
     Restoring,
     Importing,
+    /// A restore has failed, and puts the previous data back.
+    Reverting,
     Done,
     Failed,
 }
@@ -66,8 +109,12 @@ pub enum Step {
     Import(String),
     /// Ends the import, and sets the volume's writer.
     Imported(String, Option<Writer>),
-    /// Lets the slots run again, on the target of a move.
-    Finish,
+    /// Ends [`Phase::Emptying`]. Holds the volumes that had data.
+    Emptied(Vec<Volume>),
+    /// Ends [`Phase::Reverting`].
+    Reverted,
+    /// Lets the slots run again, on this data on the target.
+    Finish(DataIds),
     /// Returns the slots to the data that they had before.
     Fail(String),
 }
@@ -93,11 +140,18 @@ impl Phase {
 
     #[must_use]
     pub const fn is_restore(self) -> bool {
-        matches!(self, Self::Restoring | Self::Importing)
+        matches!(self, Self::Emptying | Self::Restoring | Self::Importing | Self::Reverting)
     }
 }
 
 impl Transfer {
+    /// Returns whether the user must fill the volumes and finish the restore.
+    #[must_use]
+    pub fn awaits_user(&self) -> bool {
+        let is_manual = self.restore.as_ref().is_none_or(|restore| restore.source == Source::Manual);
+        is_manual && matches!(self.phase, Phase::Restoring | Phase::Importing)
+    }
+
     /// Returns whether a restore has left the slots' data as it was, or replaced it completely.
     #[must_use]
     pub fn has_intact_data(&self) -> bool {
@@ -113,6 +167,16 @@ impl Transfer {
             || (may_be_here && !spec.kind.is_per_node() && spec.data_volumes().any(has_volume))
     }
 
+    /// Returns whether a job may restore a volume now.
+    fn admits(&self, job: &JobKey, volume: &Volume) -> bool {
+        let is_chosen = |restore: &Restore| {
+            let is_source = matches!(&restore.source, Source::Job { key, .. } if key == job);
+            (is_source || restore.source == Source::Manual)
+                && restore.volumes.iter().any(|emptied| emptied.source.overlaps(&volume.source))
+        };
+        self.phase == Phase::Restoring && self.restore.as_deref().is_none_or(is_chosen)
+    }
+
     fn access(&self, record: &JobRecord, is_batch: bool) -> Access {
         let key = &record.key;
         let moving = || format!("the volumes of `{key}` are moving to another node");
@@ -120,10 +184,11 @@ impl Transfer {
             Phase::Waiting if is_batch => Access::Wait(moving()),
             Phase::Switching => Access::Stop(moving()),
             Phase::Exporting => Access::Stop(format!("a volume of `{key}` is being exported")),
-            Phase::Restoring | Phase::Importing => Access::Stop(format!(
-                "the volumes of `{key}` are being restored; fill them with a restore job or `minijob volume import {key}`, \
+            _ if self.awaits_user() => Access::Stop(format!(
+                "the volumes of `{key}` are being restored; fill them with `minijob volume import {key}`, \
                  and then run `minijob volume restore {key} --finish`"
             )),
+            phase if phase.is_restore() => Access::Stop(format!("the volumes of `{key}` are being restored")),
             _ => Access::Anywhere,
         }
     }
@@ -163,21 +228,18 @@ impl JobRecord {
     }
 
     /// Changes the pins of the transfer's groups from one node to another, given by name. This includes the earlier
-    /// versions, which could not start after a revert otherwise. Returns whether the current version had such a pin.
-    pub(crate) fn move_pins(&mut self, slots: &BTreeSet<Slot>, from: (NodeId, &str), to: &str) -> bool {
-        let mut has_changed = false;
+    /// versions, which could not start after a revert otherwise.
+    pub(crate) fn move_pins(&mut self, slots: &BTreeSet<Slot>, from: (NodeId, &str), to: &str) {
         for version in &mut self.versions {
-            has_changed = false;
             for (name, _) in slots {
                 let pin = version.job.groups.get(name).and_then(|group| group.placement.node.as_ref());
                 if pin.is_some_and(|pin| pin == from.1 || pin.parse() == Ok(from.0))
                     && let Some(group) = Arc::make_mut(&mut Arc::make_mut(version).job).groups.get_mut(name)
                 {
-                    (group.placement.node, has_changed) = (Some(to.to_owned()), true);
+                    group.placement.node = Some(to.to_owned());
                 }
             }
         }
-        has_changed
     }
 }
 
@@ -207,12 +269,13 @@ impl State {
             node = Some(found.node);
             let transfer = owner.active_transfer().filter(|it| it.slots.contains(&found.slot));
             if matches!(spec.volumes[name].source, VolumeSource::Of { restore: true, .. }) {
-                if transfer.is_some_and(|it| it.phase == Phase::Restoring) {
+                if transfer.is_some_and(|transfer| transfer.admits(&record.key, &found.volume)) {
                     continue;
                 }
                 let owner = &owner.key;
-                let reason =
-                    format!("it restores a volume, which needs `minijob volume restore {owner} NODE` first");
+                let reason = format!(
+                    "it restores a volume, so it runs only through `minijob volume restore {owner} --from FILE`"
+                );
                 return Access::Stop(reason);
             }
             let Some(transfer) = transfer else { continue };

@@ -1,13 +1,15 @@
 //! The data that no slot is bound to: old copies, incomplete copies, and the volumes of purged jobs.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use proto::ids::{JobKey, NodeId};
-use proto::model::{Group, Volume};
+use proto::model::{DataId, Group, Volume};
 use serde::{Deserialize, Serialize};
 
 use super::{Slot, Volumes};
 use crate::state::State;
+use crate::state::table::for_each_value;
 
 /// Data on a node that no slot is bound to. It stays until `minijob volume rm`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,12 +18,18 @@ pub struct UnboundVolume {
     pub slot: Slot,
     pub volume: Volume,
     pub reason: Unbound,
+    /// The identity that the data had when its slot left it.
+    pub id: Option<DataId>,
+    /// Present if a restore has taken the data out of the volume. The copy is then named `VOLUME@TAG`.
+    pub tag: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unbound {
-    /// The slot has moved to another node.
+    /// The slot has moved to another node with all this data.
     Old,
+    /// The slot has gone on without this data, so no other copy may have the last writes.
+    Replaced,
     /// A move or a restore to this node has not finished.
     Incomplete,
     /// The job was purged. A new job may use the data.
@@ -42,6 +50,34 @@ impl Volumes {
 }
 
 impl State {
+    /// Returns the node on which the slot of an unbound copy has that volume now.
+    #[must_use]
+    pub fn successor_of(&self, copy: &UnboundVolume) -> Option<NodeId> {
+        let record = self.jobs.get(&copy.job)?;
+        record.bound_node(&copy.slot.0, copy.slot.1)
+    }
+
+    /// Returns why an unbound copy may have data that no other copy has, even if its successor is intact.
+    #[must_use]
+    pub fn last_copy_risk(&self, copy: &UnboundVolume) -> Option<String> {
+        let job = &copy.job;
+        match copy.reason {
+            Unbound::Purged => Some(format!("job `{job}` was purged")),
+            Unbound::Replaced => Some(format!("job `{job}` has gone on with other data")),
+            Unbound::Old | Unbound::Incomplete if self.successor_of(copy).is_some() => None,
+            Unbound::Old | Unbound::Incomplete => Some(format!("job `{job}` no longer has that volume")),
+        }
+    }
+
+    /// Records that a job has left its data behind, so that no later copy continues the old copies from its moves.
+    pub(super) fn end_lineage(&mut self, job: &JobKey) {
+        for_each_value(&mut self.volumes.unbound, |copy| {
+            if copy.job == *job && copy.reason == Unbound::Old {
+                Arc::make_mut(copy).reason = Unbound::Replaced;
+            }
+        });
+    }
+
     /// Returns the nodes on which `spec` would start with an old or incomplete copy of its data.
     #[must_use]
     pub fn nodes_with_stale_data(&self, namespace: &str, spec: &Group) -> BTreeSet<NodeId> {
@@ -49,7 +85,13 @@ impl State {
         let copies = names.flat_map(|name| {
             self.volumes.unbound.range((name.clone(), NodeId(0))..=(name, NodeId(u64::MAX)))
         });
-        let stale = copies.filter(|(_, it)| it.reason != Unbound::Purged && it.job.namespace == namespace);
+        let is_stale = |node: &NodeId, copy: &UnboundVolume| {
+            // A released slot may return to its data for as long as it has no other.
+            let released_from =
+                self.jobs.get(&copy.job).and_then(|record| record.volumes.released.get(&copy.slot));
+            copy.reason != Unbound::Purged && copy.job.namespace == namespace && released_from != Some(node)
+        };
+        let stale = copies.filter(|((_, node), copy)| is_stale(node, copy));
         stale.filter(|_| !spec.kind.is_per_node()).map(|((_, node), _)| *node).collect()
     }
 }

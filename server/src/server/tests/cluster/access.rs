@@ -51,7 +51,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         JOB,
         "GetJob JobHistory GetAlloc Why ListUptime Events Logs ListDeployments GetDeployment GET/jobs/_ \
         GET/jobs/_/history GET/jobs/_/logs GET/jobs/_/deployment GET/why/_ GET/allocs/_ \
-        GetTransfer ListRuns GetRun GET/jobs/_/runs GET/jobs/_/runs/_",
+        GetTransfer GET/volumes/_/transfer ListRuns GetRun GET/jobs/_/runs GET/jobs/_/runs/_",
     ),
     (Admin, UNSCOPED, "ConfigureIngress POST/ingress"),
     (Viewer, UNSCOPED, "GET/metrics Diagnose GET/doctor"),
@@ -60,7 +60,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         Deployer,
         JOB,
         "PutJob StopJob ScaleJob StartJob RevertJob RestartJob RestartAlloc Signal SetService ReleaseVolume \
-        MoveVolume PlanJob ExportJob PutJobFile PlanJobFile PromoteDeployment PauseDeployment ResumeDeployment \
+        AcceptVolume POST/volumes/_/accept MoveVolume PlanJob ExportJob PutJobFile PlanJobFile PromoteDeployment PauseDeployment ResumeDeployment \
         FailDeployment POST/jobs DELETE/jobs/_ GET/jobs/_/export POST/jobs/_/scale \
         POST/jobs/_/start POST/jobs/_/restart POST/jobs/_/revert POST/plan POST/allocs/_/restart POST/allocs/_/signal \
         POST/allocs/_/service POST/volumes/_/release POST/volumes/_/move POST/jobs/_/deployment/promote \
@@ -68,12 +68,17 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         RetryCertificates POST/jobs/_/certificates/retry StartRun POST/jobs/_/runs GET/ui/jobs/_/_/edit POST/ui/plan",
     ),
     (Deployer, NAMESPACE, "SetSecret SetSecrets RemoveSecret POST/secrets POST/secrets/_ DELETE/secrets/_"),
-    (Operator, JOB, "CopyVolume RestoreVolume FinishRestore CancelTransfer Exec MuteAlerts POST/mutes"),
+    (
+        Operator,
+        JOB,
+        "CopyVolume RestoreVolume FinishRestore CancelTransfer Exec MuteAlerts POST/mutes \
+        POST/volumes/_/copy POST/volumes/_/restore POST/volumes/_/finish POST/volumes/_/cancel",
+    ),
     (
         Operator,
         UNSCOPED,
         "CordonNode UncordonNode RemoveVolume PurgeNode StopUnknown DrainNode CancelDrain ResumeRescheduling \
-        PutAlerts ExportAlerts \
+        PutAlerts ExportAlerts POST/volumes/remove \
         TestChannel ListChats AcknowledgeAlert DELETE/nodes/_ POST/nodes/_/cordon POST/nodes/_/uncordon \
         POST/nodes/_/stop-unknown POST/nodes/_/drain DELETE/nodes/_/drain POST/reschedule/resume POST/alerts \
         POST/alerts/_/acknowledge POST/channels/_/test",

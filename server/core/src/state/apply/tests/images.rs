@@ -39,7 +39,7 @@ fn apply_write(world: &mut World, kind: Kind) -> (bool, u64) {
 }
 
 fn put(job: Job) -> Kind {
-    Kind::PutJob { job: Box::new(job), expected: None, message: String::new() }
+    Kind::PutJob { job: Box::new(job), expected: None, message: String::new(), found: Vec::new() }
 }
 
 fn renew(digest: &str) -> Kind {

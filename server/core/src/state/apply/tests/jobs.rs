@@ -16,7 +16,7 @@ fn identical_job_is_noop_and_stale_version_is_rejected() {
     world.put(job("web", 2));
     let mut reject = |name: &str, expected: u64| {
         let (job, expected) = (Box::new(job(name, 3)), Some(JobVersion(expected)));
-        let put = Kind::PutJob { job, expected, message: String::new() };
+        let put = Kind::PutJob { job, expected, message: String::new(), found: Vec::new() };
         let Outcome::Rejected(rejection) = world.apply(put).outcome else { panic!("accepted a stale base") };
         assert_eq!(rejection.kind, proto::error::Kind::Conflict);
         rejection.message
@@ -48,7 +48,12 @@ fn duplicate_write_is_applied_once_with_same_outcome() {
         request: RequestId(42),
         actor: "me".into(),
         source: String::new(),
-        kind: Kind::PutJob { job: Box::new(job("web", count)), expected: None, message: String::new() },
+        kind: Kind::PutJob {
+            job: Box::new(job("web", count)),
+            expected: None,
+            message: String::new(),
+            found: Vec::new(),
+        },
     };
     let first = world.state.apply(command(1)).outcome;
     assert_eq!(world.state.apply(command(1)).outcome, first);

@@ -48,6 +48,7 @@ fn retry_after_clock_jump_returns_cached_outcome() {
             job: Box::new(job("web", 1)),
             expected: Some(JobVersion(0)),
             message: String::new(),
+            found: Vec::new(),
         };
         world
             .state

@@ -354,7 +354,12 @@ fn kind() -> impl Strategy<Value = Kind> {
             }
         }),
         (whole_job(), option::of(any::<u64>()), "\\PC{0,9}").prop_map(|(job, expected, message)| {
-            Kind::PutJob { job: Box::new(job), expected: expected.map(JobVersion), message }
+            Kind::PutJob {
+                job: Box::new(job),
+                expected: expected.map(JobVersion),
+                message,
+                found: Vec::new(),
+            }
         }),
         (key(), any::<bool>()).prop_map(|(key, purge)| Kind::StopJob { key, purge }),
         operator_command(),

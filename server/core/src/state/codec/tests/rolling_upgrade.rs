@@ -48,7 +48,7 @@ fn cluster_version_rises_only_after_the_last_server_is_upgraded() {
             commit(&mut servers, Kind::RaiseClusterVersion(version));
         }
         let job = Box::new(job("web", upgraded as u32));
-        commit(&mut servers, Kind::PutJob { job, expected: None, message: String::new() });
+        commit(&mut servers, Kind::PutJob { job, expected: None, message: String::new(), found: Vec::new() });
 
         // Every server has the leader's state and could install the leader's snapshot.
         let snapshot = bytes_of(&servers[0].state);

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{Desired, EventKind, Subject};
+use proto::model::{Desired, EventKind, Job, Subject, Volume, VolumeSource};
 use proto::names::alloc_name;
 
 use crate::state::apply::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
 use crate::state::table::retain;
-use crate::state::volumes::{BoundVolume, Unbound, UnboundVolume};
+use crate::state::volumes::{BoundVolume, Slot, Unbound, UnboundVolume};
 use crate::state::{Alloc, Changes, JobRecord, Outcome, Rejection, State, list_some};
 
 /// The maximum number of jobs listed when a node purge is rejected.
@@ -40,7 +40,7 @@ impl State {
     }
 
     /// Removes the volumes that the job is bound to on `node` from the unbound ones.
-    fn claim_volumes(&mut self, key: &JobKey, node: NodeId) {
+    pub(super) fn claim_volumes(&mut self, key: &JobKey, node: NodeId) {
         let Some(record) = self.jobs.get(key).filter(|_| !self.volumes.unbound.is_empty()) else { return };
         for bound in self.bound_volumes(record).into_iter().filter(|it| it.node == node) {
             self.volumes.unbound.remove(&bound.location());
@@ -50,6 +50,7 @@ impl State {
     /// Keeps track of the data of a job that is about to be removed.
     pub(in crate::state) fn unbind_purged_volumes(&mut self, key: &JobKey) {
         let Some(record) = self.jobs.get(key).cloned() else { return };
+        self.end_lineage(key);
         let restore = record.active_transfer().filter(|it| it.phase.is_restore());
         for bound in self.bound_volumes(&record) {
             if restore.is_some_and(|it| it.slots.contains(&bound.slot) && !it.has_intact_data()) {
@@ -60,20 +61,83 @@ impl State {
         }
     }
 
-    pub(in crate::state) fn unbind(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
-        let (location, BoundVolume { slot, volume, .. }) = (bound.location(), bound);
-        self.volumes
-            .unbound
-            .insert(location, Arc::new(UnboundVolume { job: job.clone(), slot, volume, reason }));
+    pub(super) fn unbind(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
+        let location = bound.location();
+        let id = self.jobs.get(job).and_then(|record| record.volumes.ids.get(&location).copied());
+
+        let BoundVolume { slot, volume, .. } = bound;
+        let id = if reason == Unbound::Incomplete { None } else { id };
+        let copy = UnboundVolume { job: job.clone(), slot, volume, reason, id, tag: None };
+        self.volumes.unbound.insert(location, Arc::new(copy));
     }
 
+    /// Binds slots that have never run to the nodes on which their volumes were found.
+    pub(in crate::state) fn bind_found_volumes(
+        &mut self,
+        key: &JobKey,
+        found: Vec<(Slot, NodeId)>,
+        changes: &mut Changes,
+    ) {
+        for ((group, index), node) in found {
+            let Some(record) = self.jobs.get_mut(key) else { return };
+            if record.volumes.get(&group, index).is_some() || self.nodes.get(&node).is_none() {
+                continue;
+            }
+            record.volumes.bind(&group, index, node, []);
+            self.claim_volumes(key, node);
+
+            let slot = alloc_name(&key.name, &group, index);
+            let text =
+                format!("{slot} is bound to {}, where its volumes already exist", self.node_name(node));
+            self.record(changes, EventDraft::info(EventKind::DataMoved, Subject::job(key), text));
+        }
+    }
+
+    /// Rejects a job that names a Docker volume of another namespace. Docker has one set of names per node, so the
+    /// job would keep that volume from moving to its node. Only an operator can share a volume, as an external one.
+    pub(in crate::state) fn reject_foreign_volume(&self, job: &Job) -> Option<Rejection> {
+        let declared = |job: &Job| -> Vec<Volume> {
+            let volumes = job.groups.values().flat_map(|group| group.volumes.values());
+            volumes.filter(|volume| volume.is_docker()).cloned().collect()
+        };
+        let own = declared(job);
+        if own.is_empty() {
+            return None;
+        }
+
+        let mut taken = Vec::new();
+        for other in self.jobs.values().filter(|other| other.key.namespace != job.key.namespace) {
+            taken.extend(declared(&other.current().job));
+            let kept = other.volumes.iter().flat_map(|(group, index, _)| other.volumes.kept(group, index));
+            taken.extend(kept.map(|name| Volume::new(VolumeSource::Docker(name.clone()))));
+        }
+        let copies = self.volumes.unbound.values().filter(|copy| copy.job.namespace != job.key.namespace);
+        taken.extend(copies.map(|copy| copy.volume.clone()));
+
+        let conflicts = |own: &Volume, other: &Volume| {
+            own.source == other.source && !(own.docker.external && other.docker.external)
+        };
+        let volume = own.iter().find(|own| taken.iter().any(|other| conflicts(own, other)))?;
+        let name = volume.source.name();
+        let hint = format!("choose another name, such as `{}-{name}`", job.key.namespace);
+        Some(Rejection::refused(format!("volume {name} belongs to another namespace")).hint(hint))
+    }
+
+    /// Forgets data that an operator has deleted. A slot that is bound to the volume starts with an empty one.
     pub(in crate::state) fn remove_unbound_volume(
         &mut self,
         name: String,
         node: NodeId,
         changes: &mut Changes,
     ) -> Outcome {
-        self.volumes.unbound.remove(&(name, node));
+        let location = (name, node);
+        self.volumes.unbound.remove(&location);
+        for key in self.jobs.keys_where(|record| record.volumes.ids.contains_key(&location)) {
+            self.end_lineage(&key);
+            if let Some(record) = self.jobs.get_mut(&key) {
+                record.volumes.ids.remove(&location);
+            }
+        }
         changes.freed_nodes.insert(node);
         Outcome::Done
     }
@@ -167,9 +231,11 @@ impl State {
             self.record(changes, EventDraft::warning(EventKind::DataMoved, subject, text));
         }
         if !moved.is_empty() {
+            self.end_lineage(key);
             changes.jobs.insert(key.clone());
         }
 
+        self.leave_volumes(key, before);
         let Some(to) = to else { return };
         for (name, slot, from) in moved {
             let [from_name, to_name] = [*from, to].map(|node| self.node_name(node));
@@ -178,18 +244,37 @@ impl State {
                 record.move_pins(&[(name.clone(), *slot)].into(), (*from, &from_name), &to_name);
             }
         }
-        let jobs = self.jobs.values().flat_map(|record| self.bound_volumes(record));
-        let still_bound: Vec<_> = jobs.map(|it| it.location()).collect();
-        for left in before.into_iter().filter(|it| !still_bound.contains(&it.location())) {
-            self.unbind(key, left, Unbound::Old);
-        }
         self.claim_volumes(key, to);
+    }
+
+    /// Lists those of a job's earlier volumes as old copies that no slot is bound to anymore.
+    fn leave_volumes(&mut self, key: &JobKey, before: Vec<BoundVolume>) {
+        let mut still_bound = Vec::new();
+        for (job, record) in self.jobs.iter() {
+            still_bound.extend(self.bound_volumes(record).iter().map(|bound| (job == key, bound.location())));
+        }
+
+        for left in &before {
+            if still_bound.iter().all(|(_, location)| *location != left.location()) {
+                self.unbind(key, left.clone(), Unbound::Replaced);
+            }
+        }
+        let Some(record) = self.jobs.get_mut(key) else { return };
+        for left in before.iter().filter(|left| !still_bound.contains(&(true, left.location()))) {
+            record.volumes.ids.remove(&left.location());
+        }
     }
 
     /// Drops the records about a purged node.
     pub(in crate::state) fn forget_volumes_on(&mut self, purged: NodeId) {
         retain(&mut self.volumes.unbound, |(_, node), _| *node != purged);
-        for key in self.jobs.keys_where(|record| record.volumes.iter().any(|(_, _, node)| node == purged)) {
+        self.volumes.evacuations.remove(&purged);
+
+        let is_affected = |record: &JobRecord| {
+            record.volumes.iter().any(|(.., node)| node == purged)
+                || record.volumes.ids.keys().any(|(_, node)| *node == purged)
+        };
+        for key in self.jobs.keys_where(is_affected) {
             if let Some(record) = self.jobs.get_mut(&key) {
                 record.volumes.release_node(purged);
             }
@@ -211,7 +296,7 @@ impl State {
             "node {name} holds volumes of {named}, which would start on another node without that data"
         );
         let hint = format!(
-            "run `minijob volume move {first} NODE` or `minijob volume restore {first} NODE`, or give up the data with `minijob volume release {first}`"
+            "run `minijob volume move {first} NODE` or `minijob volume restore {first} --from FILE`, or give up the data with `minijob volume release {first}`"
         );
         Some(Rejection::refused(message).hint(hint))
     }

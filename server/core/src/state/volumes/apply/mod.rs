@@ -1,4 +1,7 @@
 //! The commands that change the records about volumes.
 
 mod bindings;
+mod evacuation;
+mod identity;
+mod restore;
 mod transfer;

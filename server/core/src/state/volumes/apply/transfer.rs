@@ -1,13 +1,14 @@
 //! Applies the steps of a move, an export or a restore of a job's volumes.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{AllocState, EventKind, Group, Severity, Subject};
+use proto::model::{AllocState, DataIds, EventKind, Group, Severity, Subject};
 
 use crate::state::apply::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
-use crate::state::table::for_each_value;
+use crate::state::table::{for_each_value, retain};
 use crate::state::volumes::{BoundVolume, Phase, Step, Transfer, Unbound, Writer};
 use crate::state::{Changes, JobRecord, Rejection, State};
 
@@ -20,7 +21,7 @@ impl State {
         changes: &mut Changes,
     ) -> ApplyResult {
         let record = self.require_job(key)?.clone();
-        let is_event = matches!(step, Step::Begin(_) | Step::Finish | Step::Fail(_));
+        let is_event = matches!(step, Step::Begin(_) | Step::Finish(_) | Step::Fail(_) | Step::Reverted);
         let next = match (step, record.active_transfer().filter(|it| it.id == id).cloned()) {
             (Step::Begin(transfer), _) => self.begin_transfer(&record, transfer),
             (Step::Advance(phase, message), Some(it)) if it.phase.is_move() => {
@@ -29,7 +30,14 @@ impl State {
                 }
                 Ok(Transfer { phase, message, ..it })
             }
-            (Step::Import(name), Some(mut it)) if it.phase == Phase::Restoring => {
+            (Step::Advance(phase, message), Some(it)) if it.phase == phase => Ok(Transfer { message, ..it }),
+            (Step::Emptied(kept), Some(it)) if it.phase == Phase::Emptying => {
+                self.begin_filling(&record, it, &kept, changes)
+            }
+            (Step::Reverted, Some(it)) if it.phase == Phase::Reverting => {
+                Ok(self.end_failed_restore(key, it, true, changes))
+            }
+            (Step::Import(name), Some(mut it)) if it.phase == Phase::Restoring && it.awaits_user() => {
                 it.writers.insert(name, Writer::Import);
                 self.check_unused(&record, &it).map(|()| Transfer { phase: Phase::Importing, ..it })
             }
@@ -38,8 +46,11 @@ impl State {
                 it.writers.extend(writer.map(|writer| (name, writer)));
                 Ok(Transfer { phase: Phase::Restoring, ..it })
             }
-            (Step::Finish, Some(it)) => self.finish_transfer(&record, it),
-            (Step::Fail(cause), Some(it)) => self.fail_transfer(&record, it, &cause),
+            (Step::Finish(ids), Some(it)) => self.finish_transfer(&record, it, ids, changes),
+            (Step::Fail(cause), Some(it)) if it.restore.is_some() => {
+                Ok(self.fail_restore(key, it, cause, changes))
+            }
+            (Step::Fail(cause), Some(it)) => self.fail_transfer(it, &cause),
             _ => Err(record
                 .reject_if_transferring()
                 .unwrap_or_else(|| Rejection::refused("the operation was interrupted"))),
@@ -57,70 +68,57 @@ impl State {
         Ok(self.job_written(key, true))
     }
 
-    fn begin_transfer(&mut self, record: &JobRecord, transfer: Transfer) -> Result<Transfer, Rejection> {
-        // The node of a restore can be lost too.
-        let is_redirected = |old: &&Transfer| {
-            [old.phase, transfer.phase] == [Phase::Restoring; 2]
-                && old.slots == transfer.slots
-                && ![old.from, old.to].contains(&transfer.to)
-        };
-        let earlier = record.active_transfer().filter(is_redirected);
-        fail_on(record.reject_if_transferring().filter(|_| earlier.is_none()))?;
+    fn begin_transfer(&self, record: &JobRecord, transfer: Transfer) -> Result<Transfer, Rejection> {
+        fail_on(record.reject_if_transferring())?;
         self.check_plan(record, &transfer)?;
-        if transfer.phase == Phase::Restoring {
-            self.check_unused(record, &transfer)?;
-            let is_intact = earlier.is_none_or(Transfer::has_intact_data);
-            let left = if is_intact { Unbound::Old } else { Unbound::Incomplete };
-            self.switch_node(&record.key, &transfer, (transfer.from, transfer.to), left);
+        if transfer.phase.is_restore() {
+            self.check_restore(record, &transfer)?;
         }
-        Ok(Transfer { from: earlier.map_or(transfer.from, |it| it.from), ..transfer })
+        Ok(transfer)
     }
 
-    fn finish_transfer(&mut self, record: &JobRecord, transfer: Transfer) -> Result<Transfer, Rejection> {
-        self.check_unused(record, &transfer)?;
-        let [from, to] = [transfer.from, transfer.to].map(|node| self.node_name(node));
-        let message = match transfer.phase {
-            Phase::Switching => {
-                self.check_plan(record, &transfer)?;
-                let has_pin =
-                    self.switch_node(&record.key, &transfer, (transfer.from, transfer.to), Unbound::Old);
-                let pin = if has_pin {
-                    format!("; the job is now pinned to {to}, so update `node` if its file sets it")
-                } else {
-                    String::new()
-                };
-                format!("volumes moved to {to}; the old copy stays on {from} until `minijob volume rm`{pin}")
-            }
-            Phase::Exporting => "export finished".to_owned(),
-            Phase::Restoring => check_complete(&transfer).map(|()| format!("volumes restored on {to}"))?,
-            _ => return Err(Rejection::refused(format!("the volumes are busy: {}", transfer.message))),
-        };
-        Ok(Transfer { phase: Phase::Done, message, ..transfer })
-    }
-
-    fn fail_transfer(
+    fn finish_transfer(
         &mut self,
         record: &JobRecord,
         transfer: Transfer,
-        cause: &str,
+        ids: DataIds,
+        changes: &mut Changes,
     ) -> Result<Transfer, Rejection> {
+        self.check_unused(record, &transfer)?;
+        let key = &*record.key;
+        let [from, to] = [transfer.from, transfer.to].map(|node| self.node_name(node));
+
+        let mut message = match transfer.phase {
+            Phase::Switching => {
+                self.check_plan(record, &transfer)?;
+                self.switch_node(key, &transfer, transfer.from, transfer.to);
+                self.mark_copy(key, &transfer, transfer.from, Unbound::Old);
+                format!("volumes moved to {to}; the old copy stays on {from} until `minijob volume rm`")
+            }
+            Phase::Exporting => "export finished".to_owned(),
+            Phase::Restoring => {
+                check_complete(&transfer)?;
+                self.finish_restore(key, &transfer, changes)?
+            }
+            _ => return Err(Rejection::refused(format!("the volumes are busy: {}", transfer.message))),
+        };
+        let mut groups = transfer.slots.iter().filter_map(|(group, _)| record.spec(group));
+        if transfer.from != transfer.to && groups.any(|spec| spec.placement.node.is_some()) {
+            message += &format!("; the job is now pinned to {to}, so update `node` if its file sets it");
+        }
+
+        self.settle_on(key, &transfer, transfer.to, ids);
+        Ok(Transfer { phase: Phase::Done, message, ..transfer })
+    }
+
+    /// Ends a move, an export, or an import outside of a restore.
+    fn fail_transfer(&self, transfer: Transfer, cause: &str) -> Result<Transfer, Rejection> {
         let from = self.node_name(transfer.from);
         let noun = match transfer.phase {
             Phase::Exporting => "export",
-            Phase::Restoring | Phase::Importing if transfer.from == transfer.to => {
-                check_complete(&transfer).map(|()| "restore")?
-            }
-            Phase::Restoring | Phase::Importing => {
-                let names = transfer.volumes.iter().map(|it| it.source.name().to_owned());
-                let mut copies = names.map(|name| self.volumes.unbound.get(&(name, transfer.from)));
-                if !copies.all(|copy| copy.is_some_and(|it| it.reason == Unbound::Old)) {
-                    let hint = "finish the restore, or begin it again on another node";
-                    let message = format!("the old copy on {from} no longer exists");
-                    return Err(Rejection::refused(message).hint(hint));
-                }
-                self.switch_node(&record.key, &transfer, (transfer.to, transfer.from), Unbound::Incomplete);
-                "restore"
-            }
+            // The user must be able to go on without this node. Its agent has removed the mark of half-replaced data.
+            Phase::Restoring | Phase::Importing if !self.nodes.is_up(transfer.to) => "import",
+            Phase::Restoring | Phase::Importing => check_complete(&transfer).map(|()| "import")?,
             _ => "move",
         };
         let message = format!("the {noun} did not finish, and the job keeps its data on {from}: {cause}");
@@ -143,36 +141,42 @@ impl State {
         Ok(())
     }
 
-    fn check_unused(&self, record: &JobRecord, transfer: &Transfer) -> Result<(), Rejection> {
+    pub(super) fn check_unused(&self, record: &JobRecord, transfer: &Transfer) -> Result<(), Rejection> {
         let Some((user, _)) = self.allocs_in_transfer(record, transfer).pop() else { return Ok(()) };
         let hint = format!("wait until it has ended, or run `minijob stop --wait {}`", user.job);
         Err(Rejection::refused(format!("the volumes are in use by {}", user.name())).hint(hint))
     }
 
-    /// Binds the slots to another node, and records what is `left` on the previous one. Returns whether a pin has changed.
-    fn switch_node(
-        &mut self,
-        key: &JobKey,
-        transfer: &Transfer,
-        (from, to): (NodeId, NodeId),
-        left: Unbound,
-    ) -> bool {
+    /// Moves the bindings and the pins of the slots to another node.
+    pub(super) fn switch_node(&mut self, key: &JobKey, transfer: &Transfer, from: NodeId, to: NodeId) {
         let [from_name, to_name] = [from, to].map(|node| self.node_name(node));
-        let Some(record) = self.jobs.get_mut(key).filter(|_| from != to) else { return false };
+        let Some(record) = self.jobs.get_mut(key) else { return };
         for (group, index) in &transfer.slots {
             if record.volumes.get(group, *index).is_some() {
                 record.volumes.bind(group, *index, to, []);
             }
         }
-        let has_pin = record.move_pins(&transfer.slots, (from, &from_name), &to_name);
-        self.mark_copy(key, transfer, from, left);
-        for volume in &transfer.volumes {
-            self.volumes.unbound.remove(&(volume.source.name().to_owned(), to));
-        }
-        has_pin
+        record.move_pins(&transfer.slots, (from, &from_name), &to_name);
     }
 
-    fn mark_copy(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, reason: Unbound) {
+    /// Makes the volumes on `node` the only ones on which the slots may run. `ids` are their new identities.
+    pub(super) fn settle_on(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, ids: DataIds) {
+        let Some(record) = self.jobs.get_mut(key) else { return };
+        for volume in &transfer.volumes {
+            self.volumes.unbound.remove(&(volume.source.name().to_owned(), node));
+        }
+
+        // The transfer lists only the outermost of nested paths.
+        let is_moved =
+            |name: &str| transfer.volumes.iter().any(|it| Path::new(name).starts_with(it.source.name()));
+        let is_replaced = |name: &str| ids.keys().any(|outer| Path::new(name).starts_with(outer));
+        retain(&mut record.volumes.ids, |(name, place), _| {
+            if *place == node { !is_replaced(name) } else { *place != transfer.from || !is_moved(name) }
+        });
+        record.volumes.set_ids(node, ids);
+    }
+
+    pub(super) fn mark_copy(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, reason: Unbound) {
         let bound = self.jobs.get(key).map(|record| self.bound_volumes(record)).unwrap_or_default();
         for volume in transfer.volumes.iter().cloned() {
             let user = bound.iter().find(|it| it.volume == volume && transfer.slots.contains(&it.slot));
@@ -181,7 +185,7 @@ impl State {
         }
     }
 
-    /// Ends the work that the leader was doing for a job. A restore goes on waiting for the user.
+    /// Ends the work that the leader was doing for a job. The next leader continues a restore.
     pub(in crate::state) fn interrupt_transfer(&mut self, key: &JobKey, cause: &str, changes: &mut Changes) {
         let Some(transfer) = self.jobs.get(key).and_then(|record| record.active_transfer()) else { return };
         let step = match transfer.writers.iter().find(|(_, writer)| **writer == Writer::Import) {
@@ -202,9 +206,11 @@ impl State {
     /// it without a confirmation.
     pub(in crate::state) fn interrupt_restored_transfers(&mut self, changes: &mut Changes) {
         self.interrupt_transfers("the cluster was restored from a backup", changes);
+        self.abandon_restores(changes);
+        self.volumes.evacuations.clear();
         for_each_value(&mut self.volumes.unbound, |copy| {
             if copy.reason == Unbound::Incomplete {
-                Arc::make_mut(copy).reason = Unbound::Old;
+                Arc::make_mut(copy).reason = Unbound::Replaced;
             }
         });
     }

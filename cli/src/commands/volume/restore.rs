@@ -1,0 +1,223 @@
+//! `minijob volume restore`: lists the backups, asks for one, and follows the restore that the leader runs.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use proto::api::EncodedJob;
+use proto::api::jobs::{FinishRestore, PutJob, RestoreVolume};
+use proto::error::Error;
+use proto::ids::JobKey;
+use proto::model::{Job, VolumeSource};
+
+use super::transfer::{follow_to_end, wait_for_phase};
+use crate::api_client::{self, with_servers};
+use crate::commands::prompt::{ask, ask_to_continue};
+use crate::commands::run::FollowArgs;
+use crate::commands::{logs, runs};
+use crate::exit::{Exit, Failure};
+use crate::files::{self, Format, ReadOptions, Variables};
+use crate::global::Global;
+use crate::output::{Out, Progress};
+
+/// The parameter of a restore job that selects the backup.
+const BACKUP: &str = "backup";
+
+const EXAMPLES: &str = "\
+Examples:
+  minijob volume restore db --from restore.yml          List the backups, and ask which to restore
+  minijob volume restore db n2 --from restore.yml --backup 4f2a9c1b --yes
+  minijob volume restore staging/db --from restore.yml  Rehearse in another namespace
+  minijob volume restore db --from OLD-COPY             Return to the data before a restore
+
+To restore from tar files:
+  minijob volume restore db n2
+  minijob volume import db < db.tar
+  minijob volume restore db --finish
+
+The data that a restore replaces stays as an old copy, and is put back if the restore fails.
+Ctrl-C stops the progress output, but the restore continues.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Job or allocation (web.0 or shop.api.0)
+    #[arg(value_name = "JOB or ALLOC")]
+    target: String,
+    /// Node to restore on [default: the current one, or another if that is down]
+    #[arg(required_unless_present_any = ["finish", "from"], conflicts_with = "finish")]
+    node: Option<String>,
+    /// Job file that restores the volumes, or an old copy from `volume list`
+    #[arg(long, value_name = "FILE", conflicts_with = "finish")]
+    from: Option<String>,
+    /// Backup to restore; the job receives it as its parameter `backup`
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// Let the job start on the volumes that you have filled
+    #[arg(long)]
+    finish: bool,
+    /// Let the job start although a volume is empty
+    #[arg(long)]
+    allow_empty: bool,
+    #[command(flatten)]
+    variables: Variables,
+    #[command(flatten)]
+    follow: FollowArgs,
+}
+
+pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    let name = global.key(&args.target);
+    let JobKey { namespace, name: target } = name.clone();
+    let allow_empty = args.allow_empty;
+    if args.finish {
+        return with_servers(global, async |servers| {
+            let view = servers.send(&FinishRestore { namespace, target, allow_empty }).await?;
+            follow_to_end(&servers, global, &name, view, &args.follow).await
+        });
+    }
+
+    let mut request = RestoreVolume {
+        namespace,
+        target,
+        node: args.node.clone().unwrap_or_default(),
+        job: None,
+        parameters: BTreeMap::new(),
+        old_copy: None,
+        allow_empty,
+        dry_run: false,
+    };
+    match &args.from {
+        None => return begin_manual(global, &name, &request),
+        Some(copy) if copy.contains('@') && !Path::new(copy).is_file() => {
+            if args.backup.is_some() || !args.variables.var.is_empty() || !args.variables.var_file.is_empty()
+            {
+                return Err(Error::invalid("--backup, --var and --var-file need a job file").into());
+            }
+            request.old_copy = Some(copy.clone());
+        }
+        Some(file) => {
+            let job = submit_file(args, global, file, &name)?;
+            request.parameters = choose_backup(args, &job)?;
+            request.job = Some(job.key.name);
+        }
+    }
+
+    confirm(args, global, &name, &mut request)?;
+    with_servers(global, async |servers| {
+        let view = servers.send(&request).await?;
+        follow_to_end(&servers, global, &name, view, &args.follow).await
+    })
+}
+
+fn begin_manual(global: &Global, name: &JobKey, request: &RestoreVolume) -> Result<Exit, Failure> {
+    with_servers(global, async |servers| {
+        let view = servers.send(request).await?;
+        let view = wait_for_phase(&servers, global, name, view, "restoring").await?;
+        let summary = format!(
+            "{name}: waits for {} on {}; run `minijob volume import {name}`, and then `minijob volume restore {name} --finish`",
+            view.volumes.join(", "),
+            view.to
+        );
+        Out::new(global).report(&view, &summary)
+    })
+}
+
+/// Submits the jobs of a restore file, prints the output of those that list the backups, and returns the one that
+/// restores. A wrong password or an unreachable bucket thus ends the command while the service still runs.
+fn submit_file(args: &Args, global: &Global, file: &str, target: &JobKey) -> Result<Job, Failure> {
+    let options =
+        ReadOptions { variables: args.variables.clone(), format: Some(Format::Job), ..Default::default() };
+    let mut jobs = files::load(&[file.into()], &options, Some(&target.namespace))?.jobs;
+    let position = check_jobs(&jobs, target)
+        .map_err(|error| Error { message: format!("{file}: {}", error.message), ..error })?;
+
+    for job in &mut jobs {
+        // A job with parameters runs only on request, and does so each time.
+        job.parameters.get_or_insert_default();
+        job.origin = None;
+        job.groups.values_mut().for_each(|group| group.keeps_count = false);
+        let put = PutJob {
+            job: EncodedJob(job.clone()),
+            expected_version: None,
+            message: format!("restore of {target}"),
+            images: Default::default(),
+            namespaces: Default::default(),
+        };
+        api_client::send(global, &put)?;
+    }
+
+    let restore = jobs.remove(position);
+    for Job { key, .. } in &jobs {
+        Progress::new(global).text(&format!("{target}: listing the backups with job `{key}`"));
+        let run = with_servers(global, async |servers| {
+            Ok(runs::start::run_to_success(&servers, global, key).await?)
+        })?;
+        if !Out::new(global).json {
+            let target = Some(format!("{}/{}", key.namespace, key.name));
+            logs::main(&logs::Args { target, run: Some(run), ..Default::default() }, global)?;
+        }
+    }
+    Ok(restore)
+}
+
+/// Returns the position of the only job that restores a volume.
+fn check_jobs(jobs: &[Job], target: &JobKey) -> Result<usize, Error> {
+    for job in jobs {
+        if job.key.namespace != target.namespace {
+            let message = format!("job `{}` is not in the namespace of `{target}`", job.key);
+            return Err(Error::invalid(message).hint("remove `namespace` from the file"));
+        }
+        if !job.is_batch() || job.schedule.is_some() {
+            let message =
+                format!("job `{}` is a service or has a schedule, so this is no restore file", job.key);
+            return Err(Error::invalid(message).hint("see examples/backup/postgres-restore.yml"));
+        }
+    }
+
+    let restores = |job: &Job| {
+        let mut volumes = job.groups.values().flat_map(|group| group.volumes.values());
+        volumes.any(|volume| matches!(volume.source, VolumeSource::Of { restore: true, .. }))
+    };
+    match (jobs.iter().position(restores), jobs.iter().rposition(restores)) {
+        (Some(first), Some(last)) if first == last => Ok(first),
+        _ => Err(Error::invalid("exactly one job must have a volume with `restore: true`")
+            .hint("see examples/backup/postgres-restore.yml")),
+    }
+}
+
+/// Returns the parameters of the restore job.
+fn choose_backup(args: &Args, job: &Job) -> Result<BTreeMap<String, String>, Error> {
+    let declared = job.parameters.as_ref().and_then(|parameters| parameters.get(BACKUP));
+    let backup = match (&args.backup, declared) {
+        (Some(backup), _) => Some(backup.clone()),
+        (None, None) => return Ok(BTreeMap::new()),
+        (None, Some(parameter)) if args.yes => parameter.default.clone(),
+        (None, Some(parameter)) => {
+            let default = parameter.default.as_ref().map(|backup| format!(" [{backup}]")).unwrap_or_default();
+            let answer = ask(&format!("Backup to restore{default}:")).filter(|answer| !answer.is_empty());
+            answer.or_else(|| parameter.default.clone())
+        }
+    };
+
+    let missing =
+        || Error::invalid("no backup was chosen, so nothing was restored").hint("pass `--backup ID`");
+    Ok([(BACKUP.to_owned(), backup.ok_or_else(missing)?)].into())
+}
+
+/// Shows the plan, and keeps the request to the node that the user has seen.
+fn confirm(args: &Args, global: &Global, name: &JobKey, request: &mut RestoreVolume) -> Result<(), Failure> {
+    if args.yes {
+        return Ok(());
+    }
+    let plan = api_client::send(global, &RestoreVolume { dry_run: true, ..request.clone() })?;
+    request.node = plan.to;
+
+    let statement = format!("{name}: {}", plan.message);
+    if plan.phase == "planned" && !ask_to_continue(&statement) {
+        let error = Error::refused("the restore was not confirmed").details(vec![statement]);
+        return Err(error.hint("pass `--yes` to confirm").into());
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Records the identity of the data on which an allocation runs, and ends an allocation whose data is superseded.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use proto::model::{DataFlag, DataIds, JobType, Volume, VolumeSource};
+
+use super::alloc::{Alloc, Message};
+use super::view::View;
+use crate::node::problems::Problem;
+use crate::runner::tasks::data::{self, Marking};
+use crate::runner::tasks::perform::{self, attempt_id};
+
+/// How long the report of a start or an exit waits for the marks. A slow disk or Docker must not hold up the actor.
+const MARK_WAIT: Duration = Duration::from_secs(1);
+
+impl Alloc {
+    /// Marks the volumes after a task has started or exited.
+    pub(super) async fn mark_data(&mut self) {
+        self.note_kept_volumes();
+        let markings = self.markings();
+        // Without servers, no command could accept replaced data.
+        if markings.is_empty() || self.spec.uid.is_none() {
+            return;
+        }
+
+        let (tasks, spec) = (self.shared.tasks.clone(), self.spec.clone());
+        let conditions = tasks.conditions.of(self.record.id);
+        let mut marked = Box::pin(async move {
+            let mut ids = DataIds::new();
+            for marking in markings {
+                let name = marking.volume.source.name().to_owned();
+                match data::mark(&tasks, &spec, marking).await {
+                    Ok(id) => ids.extend(id.map(|id| (name, id))),
+                    // Only the flag is outdated, and the next start verifies the volume.
+                    Err(_) if spec.data.contains_key(&name) => {}
+                    Err(error) => {
+                        let message =
+                            format!("cannot mark volume {name}, so its loss would go undetected: {error}");
+                        conditions.raise("volume mark", Problem::one_time(message));
+                    }
+                }
+            }
+            ids
+        });
+
+        match tokio::time::timeout(MARK_WAIT, &mut marked).await {
+            Ok(ids) => self.add_data(ids),
+            Err(_) => {
+                let inbox = self.sender.clone();
+                self.in_background(marked.then(async move |ids| inbox.send(Message::Marked(ids)).await));
+            }
+        }
+    }
+
+    fn markings(&self) -> Vec<Marking> {
+        let group = &self.spec.group;
+        let has_stopped = self.record.tasks.values().all(|task| task.pid == 0);
+        // Programs on the host often collect the output of a batch job, and leave its directory empty.
+        let keeps_files =
+            matches!(group.kind, JobType::Service | JobType::System) && self.spec.one_off.is_none();
+
+        let kept = self.record.tasks.values().flat_map(|task| &task.kept_volumes);
+        let kept = kept.map(|name| (Volume::new(VolumeSource::Docker(name.clone())), true));
+        let declared = group.data_volumes().map(|volume| (volume.clone(), group.writes_to(&volume.source)));
+
+        let mut markings = Vec::new();
+        for (volume, is_written) in declared.chain(kept) {
+            if is_written || !self.spec.data.contains_key(volume.source.name()) {
+                let is_idle = is_written && has_stopped && keeps_files && !self.has_other_writer(&volume);
+                markings.push(Marking { volume, flag: is_idle.then_some(DataFlag::Filled) });
+            }
+        }
+        markings
+    }
+
+    /// Returns whether another allocation could still empty the volume, as the consumer of a spool directory does.
+    fn has_other_writer(&self, volume: &Volume) -> bool {
+        let writes = |view: &View| {
+            let mut volumes = view.spec.group.volumes.values();
+            view.status.id != self.record.id
+                && !view.spec.hold
+                && !view.status.state.is_terminal()
+                && volumes.any(|other| !other.read_only && other.source.overlaps(&volume.source))
+        };
+        self.shared.views.lock().values().any(|view| writes(&view.borrow()))
+    }
+
+    /// Adds the identities of new volumes. Only the servers change a known one.
+    pub(super) fn add_data(&mut self, mut ids: DataIds) {
+        ids.retain(|name, _| !self.spec.data.contains_key(name));
+        if !ids.is_empty() {
+            self.record.spec.data.extend(ids);
+            self.spec = Arc::new(self.record.spec.clone());
+            self.lifecycle_dirty = true;
+        }
+    }
+
+    /// Kills all tasks. During a graceful stop, a database goes on committing for its connected clients.
+    pub(super) async fn kill(&mut self) {
+        tracing::warn!(alloc = %self.record.id, "killing the allocation, because its data has been superseded");
+        self.is_superseded = true;
+        self.lifecycle_dirty |= self.record.flags.request_stop(Duration::ZERO);
+
+        for (name, task) in self.record.tasks.iter().filter(|(_, task)| task.pid != 0) {
+            let id = attempt_id(self.record.id, name, task.attempt);
+            let kill = perform::stop(self.shared.tasks.clone(), id, libc::SIGKILL, Duration::ZERO);
+            self.in_background(kill.map(drop));
+        }
+        self.apply_events(Vec::new()).await;
+    }
+}

@@ -1,0 +1,144 @@
+//! Verifies that the volumes of a task hold the data on which its slot has run before.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use client_core::spec::Spec;
+use proto::model::{DataContent, DataFlag, DataId, DataState, ExitReason, Volume, VolumeSource};
+
+use super::perform::Context;
+use super::volumes::{VolumePolicy, permitted};
+use crate::drivers::docker::volume_data::Storage;
+use crate::node::data_mark;
+
+/// A volume, and the flag that it gets.
+pub struct Marking {
+    pub volume: Volume,
+    pub flag: Option<DataFlag>,
+}
+
+/// Where the data of a volume is on this node. All methods block on the disk.
+pub struct Location {
+    source: VolumeSource,
+    /// Present for a Docker volume, if the node has Docker.
+    storage: Option<Storage>,
+    policy: VolumePolicy,
+}
+
+impl Location {
+    /// # Errors
+    /// If Docker fails.
+    pub async fn find(context: &Context, namespace: &str, volume: &Volume) -> io::Result<Self> {
+        let mut settings = context.settings.borrow().for_namespace(namespace);
+        settings.volumes.protected.extend(context.driver.containers().container_root());
+
+        let storage = match context.driver.containers().volume_data() {
+            Some(docker) if volume.is_docker() => {
+                Some(docker.storage(volume, namespace, settings.users.allow_root).await?)
+            }
+            _ => None,
+        };
+        Ok(Self { source: volume.source.clone(), storage, policy: settings.volumes })
+    }
+
+    /// Returns the path of the data, without symbolic links. A path of the system or of the agent holds no data of a
+    /// job, and a path that the namespace may not use fails the start later.
+    #[must_use]
+    pub fn path(&self) -> Option<PathBuf> {
+        let policy = &self.policy;
+        let path = match (&self.source, &self.storage) {
+            (VolumeSource::Host(name), _) => policy.resolve_configured(policy.named.get(name)?).ok()?,
+            (VolumeSource::Path(path), _) | (_, Some(Storage::Bind(path))) => {
+                permitted("", Path::new(path), policy).ok()?
+            }
+            (_, Some(Storage::Directory(path))) => return path.canonicalize().ok(),
+            _ => return None,
+        };
+
+        let is_reserved =
+            policy.is_reserved(&path) || policy.protected.iter().any(|own| own.starts_with(&path));
+        (!is_reserved).then_some(path)
+    }
+
+    /// Returns `None` if the volume holds no data of this node.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn examine(&self) -> io::Result<Option<DataState>> {
+        let content = match (self.path(), &self.storage) {
+            (Some(path), _) => return data_mark::examine(&path).map(Some),
+            (None, Some(Storage::Missing)) => DataContent::Missing,
+            // The agent has no root, or runs in a container itself.
+            (None, Some(Storage::Directory(_))) => DataContent::Files,
+            (None, _) => return Ok(None),
+        };
+        Ok(Some(DataState { content, ..DataState::default() }))
+    }
+
+    /// Like [`Self::examine`], after [`data_mark::mark`].
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn mark(&self, flag: Option<DataFlag>) -> io::Result<Option<DataState>> {
+        match self.path() {
+            Some(path) => data_mark::mark(&path, flag).map(Some),
+            None => self.examine(),
+        }
+    }
+}
+
+/// Checks the volumes before a task starts. This includes the paths that the task does not mount, because its start
+/// would create the missing ones.
+///
+/// # Errors
+/// The reason why the task must not start.
+pub async fn verify(context: &Context, spec: &Spec, task: &str) -> Result<(), ExitReason> {
+    let is_container = spec.group.tasks[task].container().is_some();
+    for (name, expected) in &spec.data {
+        let declared = spec.group.volumes.values().find(|volume| volume.source.name() == name);
+        let volume = declared.cloned().unwrap_or_else(|| Volume::new(VolumeSource::Docker(name.clone())));
+        if volume.is_docker() && !is_container {
+            continue;
+        }
+
+        let found = with_location(context, spec, &volume, Location::examine).await.map_err(|error| {
+            let message = format!("cannot verify volume {name}: {error}");
+            let errno = error.raw_os_error().unwrap_or(0);
+            ExitReason::StartFailed { step: "volume".into(), errno, message, job_fault: false }
+        })?;
+        if let Some(found) = found {
+            found.verify(*expected).map_err(|fault| ExitReason::data_fault(name, fault))?;
+        }
+    }
+    Ok(())
+}
+
+/// Marks a volume of an allocation, and returns its identity. Data that has replaced the allocation's stays as it is.
+///
+/// # Errors
+/// If Docker or the disk fails.
+pub async fn mark(context: &Context, spec: &Spec, marking: Marking) -> io::Result<Option<DataId>> {
+    let Marking { volume, flag } = marking;
+    let expected = spec.data.get(volume.source.name()).copied();
+    let is_own = move |found: DataState| {
+        found.content != DataContent::Missing && expected.is_none_or(|expected| expected.matches(found.id))
+    };
+
+    let mark = move |location: &Location| {
+        if !location.examine()?.is_some_and(is_own) {
+            return Ok(None);
+        }
+        Ok(location.mark(flag)?.map(|marked| marked.id))
+    };
+    with_location(context, spec, &volume, mark).await
+}
+
+async fn with_location<T: Send + 'static>(
+    context: &Context,
+    spec: &Spec,
+    volume: &Volume,
+    work: impl FnOnce(&Location) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let location = Location::find(context, &spec.namespace, volume).await?;
+    context.run_for(spec.job_key(), move || work(&location)).await?
+}

@@ -1,0 +1,123 @@
+//! Sends the first placement of a slot to the node on which its volumes already exist, for example from Swarm.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::error::Error;
+use proto::ids::NodeId;
+use proto::model::{Group, Job, Volume};
+
+use super::filter::cache::FeasibilityCache;
+use super::filter::constraints::Constraints;
+use crate::state::volumes::{Slot, Unbound};
+use crate::state::{JobRecord, State, list_some};
+
+const NODES_NAMED: usize = 5;
+/// Limits the size of the command for a batch group with a large count.
+const MAX_BOUND_SLOTS: u32 = 1000;
+
+/// The places where a submitted job may have data that the state does not know.
+pub struct DataSearch<'a> {
+    state: &'a State,
+    job: &'a Job,
+    /// By group: each volume on each node that could run the group.
+    candidates: BTreeMap<&'a str, Vec<(NodeId, &'a Volume)>>,
+}
+
+impl<'a> DataSearch<'a> {
+    #[must_use]
+    pub fn new(state: &'a State, job: &'a Job) -> Self {
+        let record = state.jobs.get(&job.key);
+        let cache = &mut FeasibilityCache::default();
+        let mut candidates = BTreeMap::new();
+
+        for (name, spec) in job.groups.iter().filter(|(_, spec)| spec.has_local_data()) {
+            if spec.placement.node.is_some() || record.is_some_and(|record| has_run(record, job, name, spec))
+            {
+                continue;
+            }
+            let rules = Constraints::new(state, &job.key.namespace, spec, std::iter::empty(), cache);
+            let nodes = state.nodes.iter().map(|(id, _)| *id).filter(|node| rules.allows(state, *node));
+            let places = nodes.flat_map(|node| spec.data_volumes().map(move |volume| (node, volume)));
+            candidates.insert(name.as_str(), places.collect());
+        }
+        Self { state, job, candidates }
+    }
+
+    /// Returns the volumes to look for, by node. It omits the nodes that cannot answer.
+    #[must_use]
+    pub fn requests(&self) -> BTreeMap<NodeId, Vec<Volume>> {
+        let mut requests = BTreeMap::<NodeId, Vec<Volume>>::new();
+        for (group, places) in &self.candidates {
+            for (id, volume) in places {
+                let node = self.state.nodes.get(id);
+                if node.is_some_and(|node| {
+                    node.is_up() && node.start_blocker(&self.job.groups[*group]).is_none()
+                }) {
+                    requests.entry(*id).or_default().push((*volume).clone());
+                }
+            }
+        }
+        requests
+    }
+
+    /// Returns the bindings for the new slots. `answers` says for each examined volume whether it has files.
+    ///
+    /// # Errors
+    /// `refused` if more nodes have data than there are slots.
+    pub fn bindings(&self, answers: &BTreeMap<(String, NodeId), bool>) -> Result<Vec<(Slot, NodeId)>, Error> {
+        let has_free_data = |(node, volume): &&(NodeId, &Volume)| {
+            let name = volume.source.name();
+            let is_purged = self.state.volumes.unbound(name, *node).is_some_and(|copy| {
+                copy.reason == Unbound::Purged && copy.job.namespace == self.job.key.namespace
+            });
+            let has_files = answers.get(&(name.to_owned(), *node)).copied().unwrap_or(is_purged);
+            has_files && self.state.users_of(*node, &volume.source).is_empty()
+        };
+
+        let mut bindings = Vec::new();
+        for group in self.candidates.keys() {
+            let together = self.candidates.iter().filter(|(other, _)| self.job.colocate || *other == group);
+            let found: Vec<_> = together.flat_map(|(_, places)| places).filter(has_free_data).collect();
+            let nodes: BTreeSet<NodeId> = found.iter().map(|(node, _)| *node).collect();
+
+            let spec = &self.job.groups[*group];
+            let slots = spec.count.clamp(1, MAX_BOUND_SLOTS);
+            if nodes.len() > if self.job.colocate { 1 } else { slots as usize } {
+                return Err(self.ambiguity(&found));
+            }
+
+            let shares_nodes = self.job.colocate || !spec.needs_node_per_slot();
+            let places = nodes.iter().cycle().take(if shares_nodes { usize::MAX } else { nodes.len() });
+            bindings
+                .extend((0..slots).zip(places).map(|(index, node)| (((*group).to_owned(), index), *node)));
+        }
+        Ok(bindings)
+    }
+
+    fn ambiguity(&self, found: &[&(NodeId, &Volume)]) -> Error {
+        let describe = |(node, volume): &&(NodeId, &Volume)| {
+            format!("{} on {}", volume.source.name(), self.state.node_name(*node))
+        };
+        let places = Vec::from_iter(found.iter().map(describe).collect::<BTreeSet<_>>());
+        let message = format!(
+            "several nodes have data for job `{}`: {}",
+            self.job.key,
+            list_some(&places, NODES_NAMED)
+        );
+        Error::refused(message).hint(
+            "choose the node with `--node NAME` or a constraint, or mark the volume `shared` if any of them will do",
+        )
+    }
+}
+
+/// Returns whether the job has already decided where the volumes of a group are, or is about to.
+fn has_run(record: &JobRecord, job: &Job, name: &str, spec: &Group) -> bool {
+    let has_same_volume = |old: &Group| {
+        old.data_volumes().any(|old| spec.data_volumes().any(|new| new.source.overlaps(&old.source)))
+    };
+    let is_placed = |group: &str| record.filled.contains_key(group) || record.volumes.has_had_data(group);
+
+    (job.colocate && record.node.is_some())
+        || record.volumes.has_had_data(name)
+        || record.current().job.groups.iter().any(|(group, old)| is_placed(group) && has_same_volume(old))
+}

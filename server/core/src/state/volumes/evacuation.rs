@@ -1,0 +1,69 @@
+//! The moves that precede a drain with `--move-volumes`.
+//!
+//! The node is not cordoned meanwhile, because a job must be able to start there again if its move fails.
+
+use std::time::Duration;
+
+use proto::encoding::optional_millis;
+use proto::ids::NodeId;
+use proto::names::alloc_name;
+use serde::{Deserialize, Serialize};
+
+use super::{BoundVolume, Volumes};
+use crate::state::{Alloc, JobRecord, State};
+
+/// A drain that begins when no volume is bound to its node anymore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Evacuation {
+    pub actor: String,
+    /// Whether a move may replace an old copy.
+    pub replace: bool,
+    #[serde(with = "optional_millis")]
+    pub deadline: Option<Duration>,
+    #[serde(with = "optional_millis")]
+    pub maintenance_timeout: Option<Duration>,
+    pub message: String,
+}
+
+impl Volumes {
+    #[must_use]
+    pub fn evacuation(&self, node: NodeId) -> Option<&Evacuation> {
+        self.evacuations.get(&node)
+    }
+
+    pub fn evacuated_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.evacuations.keys().copied()
+    }
+}
+
+impl State {
+    /// Returns the volumes that are bound to a node, ordered by job and slot. Scans all jobs.
+    pub fn volumes_on(&self, node: NodeId) -> impl Iterator<Item = (&JobRecord, BoundVolume)> {
+        self.jobs.values().flat_map(move |record| {
+            let here = self.bound_volumes(record).into_iter().filter(move |bound| bound.node == node);
+            here.map(move |bound| (&**record, bound))
+        })
+    }
+
+    /// Explains why the next move off a node cannot begin yet.
+    #[must_use]
+    pub fn evacuation_wait(&self, node: NodeId) -> Option<String> {
+        let (record, next) = self.volumes_on(node).next()?;
+        if let Some(transfer) = record.active_transfer() {
+            return Some(format!("{}: {}", record.key, transfer.message));
+        }
+        self.describe_awaited_replicas(self.occupant(record, &next.slot.0, next.slot.1)?)
+    }
+
+    /// Describes the result of [`Self::awaited_replicas`], unless it is empty.
+    #[must_use]
+    pub fn describe_awaited_replicas(&self, alloc: &Alloc) -> Option<String> {
+        let (index, node) = *self.awaited_replicas(alloc).first()?;
+        let job = alloc.job.to_string();
+        let [own, other] = [alloc.index, index].map(|index| alloc_name(&job, &alloc.group, index));
+        Some(format!(
+            "{own} keeps running, because it has data and its replica {other} on {} is not healthy",
+            self.node_name(node)
+        ))
+    }
+}

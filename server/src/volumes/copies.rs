@@ -1,0 +1,148 @@
+//! Asks the agents what a volume holds, before the leader reads, replaces or deletes it.
+
+use std::collections::BTreeMap;
+use std::slice::from_ref;
+use std::time::Duration;
+
+use futures::future::join_all;
+use proto::error::Error;
+use proto::ids::{JobKey, NodeId, random_u64};
+use proto::model::{DataContent, DataIds, DataState, Volume};
+use proto::volumes::Operation;
+use serde::de::DeserializeOwned;
+use server_core::state::State;
+use server_core::state::volumes::UnboundVolume;
+
+use super::Agents;
+
+/// The time for a question that reads one directory of each volume. A dead NFS server blocks it forever.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(6);
+
+impl Agents {
+    /// Returns the state of each volume that can hold data of the node.
+    pub async fn examine<'v>(
+        &self,
+        node: NodeId,
+        volumes: &'v [Volume],
+    ) -> Result<Vec<(&'v Volume, DataState)>, Error> {
+        let found: Vec<Option<DataState>> = self.look(node, volumes, Operation::Examine).await?;
+        Ok(volumes.iter().zip(found).filter_map(|(volume, found)| Some((volume, found?))).collect())
+    }
+
+    /// Has the existing volumes marked as current data, and returns their identities.
+    pub async fn mark(&self, node: NodeId, volumes: &[Volume]) -> Result<DataIds, Error> {
+        let marked: Vec<Option<DataState>> = self.ask(node, volumes, Operation::Mark(None)).await?;
+        let identify = |(volume, marked): (&Volume, Option<DataState>)| {
+            let existing = marked.filter(|marked| marked.content != DataContent::Missing)?;
+            Some((volume.source.name().to_owned(), existing.id))
+        };
+        Ok(volumes.iter().zip(marked).filter_map(identify).collect())
+    }
+
+    /// Fails unless the volumes hold the data on which the job last ran.
+    pub async fn verify(&self, job: &JobKey, node: NodeId, volumes: &[Volume]) -> Result<(), Error> {
+        let examined = self.examine(node, volumes).await?;
+        let state = self.cluster.snapshot();
+
+        for (volume, found) in examined {
+            let name = volume.source.name();
+            let expected = state.jobs.get(job).and_then(|record| record.volumes.id(name, node));
+            if let Some(Err(fault)) = expected.map(|expected| found.verify(expected)) {
+                let hint = format!("mount its disk, restore a backup, or run `minijob volume accept {job}`");
+                return Err(
+                    Error::refused(format!("volume {name} on {} {fault}", self.name(node))).hint(hint)
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if other data has taken the place of a listed copy. Returns whether the volume has data.
+    pub async fn verify_copy(&self, node: NodeId, copy: &UnboundVolume) -> Result<bool, Error> {
+        let Some((_, found)) = self.examine(node, from_ref(&copy.volume)).await?.pop() else {
+            return Ok(true);
+        };
+        if found.has_data() && copy.id.is_some_and(|id| !id.matches(found.id)) {
+            let message = format!(
+                "{} on {} holds other data than the copy that job `{}` left there",
+                copy.volume.source.name(),
+                self.name(node),
+                copy.job
+            );
+            return Err(
+                Error::refused(message).hint("if you do not need that data, delete it on the node first")
+            );
+        }
+        Ok(found.has_data())
+    }
+
+    /// Proves that no job reaches the `volumes` of `node` from another node, or under another name.
+    ///
+    /// # Errors
+    /// `refused` if one does, and `unavailable` if a node that uses a volume of the same name does not answer.
+    pub async fn check_unshared(&self, node: NodeId, volumes: &[Volume]) -> Result<(), Error> {
+        if self.examine(node, volumes).await?.iter().all(|(_, found)| found.content == DataContent::Missing) {
+            return Ok(());
+        }
+
+        let number = random_u64();
+        let mut probe = self.start(node, volumes, Operation::Probe(number)).await?;
+        probe.reply::<()>().await?;
+
+        let has_same_name = |used: &Volume| volumes.iter().any(|volume| volume.source.overlaps(&used.source));
+        let places = volumes_in_use(&self.cluster.snapshot(), has_same_name);
+        let searches = places.iter().map(|((other, namespace), used)| async move {
+            match self.in_namespace(namespace).look(*other, used, Operation::FindProbe(number)).await {
+                Ok(true) => Err(self.shared_error(node, volumes, *other)),
+                Err(error) if used.iter().any(has_same_name) => Err(error),
+                // One hung node must not block the work on unrelated volumes.
+                Ok(false) | Err(_) => Ok(()),
+            }
+        });
+        let results = join_all(searches).await;
+
+        probe.close().await?;
+        results.into_iter().collect()
+    }
+
+    fn shared_error(&self, node: NodeId, volumes: &[Volume], user: NodeId) -> Error {
+        let names = Vec::from_iter(volumes.iter().map(|volume| volume.source.name())).join(" or ");
+        let [node, user] = [node, user].map(|node| self.name(node));
+        Error::refused(format!("{names} on {node} is not a copy: a job on {user} uses the same directory"))
+            .hint("if all nodes share that directory, set `shared: true` on the volume")
+    }
+
+    async fn look<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        volumes: &[Volume],
+        operation: Operation,
+    ) -> Result<T, Error> {
+        let timed_out =
+            |_| Error::unavailable(format!("node {} did not examine its volumes in time", self.name(node)));
+        tokio::time::timeout(LOOK_TIMEOUT, self.ask(node, volumes, operation)).await.map_err(timed_out)?
+    }
+}
+
+/// Returns the volumes that jobs use on the nodes that are up, by node and namespace.
+fn volumes_in_use(
+    state: &State,
+    has_same_name: impl Fn(&Volume) -> bool,
+) -> BTreeMap<(NodeId, String), Vec<Volume>> {
+    let mut places = BTreeMap::<_, Vec<Volume>>::new();
+    for (key, record) in state.jobs.iter() {
+        let bound = state.bound_volumes(record).into_iter().chain(record.system_volumes());
+        let mut used: Vec<_> = bound.map(|bound| (bound.node, bound.volume)).collect();
+
+        // A shared volume has no binding, and its job may start on any node.
+        let declared = record.current().job.groups.values().flat_map(|spec| spec.volumes.values());
+        for volume in declared.filter(|volume| volume.shared && has_same_name(volume)) {
+            used.extend(state.nodes.iter().map(|(node, _)| (*node, volume.clone())));
+        }
+
+        for (node, volume) in used.into_iter().filter(|(node, _)| state.nodes.is_up(*node)) {
+            places.entry((node, key.namespace.clone())).or_default().push(volume);
+        }
+    }
+    places
+}

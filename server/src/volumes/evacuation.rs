@@ -1,0 +1,91 @@
+//! Moves the volumes off a node, one job after another, and then begins its drain.
+
+use std::slice::from_ref;
+
+use proto::error::Error;
+use proto::ids::{JobKey, NodeId, random_u64};
+use server_core::scheduler::plan_transfer;
+use server_core::state::volumes::{BoundVolume, Phase, Slot};
+use server_core::state::{DrainStep, JobRecord, Kind, State};
+
+use super::{Agents, Driver};
+
+/// Makes the next move, or ends the evacuation.
+pub(super) async fn advance(agents: &Agents, node: NodeId) -> Result<(), Error> {
+    let may_go_on =
+        |state: &State| state.volumes.evacuation(node).is_none() || state.evacuation_wait(node).is_none();
+    let state = agents.until(|state| may_go_on(state).then(|| state.clone())).await;
+    let Some(evacuation) = state.volumes.evacuation(node) else { return Ok(()) };
+
+    let next = state.volumes_on(node).next();
+    let failure = match next {
+        None => None,
+        Some((record, next)) => match move_and_start(agents, record, &next, evacuation.replace).await {
+            Ok(()) => return Ok(()),
+            // The agents of a new leader are still reconnecting.
+            Err(error) if error.kind == proto::error::Kind::Unavailable => return Err(error),
+            Err(error) => {
+                let causes: Vec<String> = [error.message].into_iter().chain(error.details).collect();
+                Some(format!("{}: {}", record.key, causes.join("; ")))
+            }
+        },
+    };
+    agents.cluster.propose(Kind::DrainNode { node, step: DrainStep::Evacuated { failure } }).await.map(drop)
+}
+
+impl Agents {
+    /// Plans the move of one volume, and of those that are tied to it, to the best node.
+    pub async fn plan_evacuation(
+        &self,
+        record: &JobRecord,
+        volume: &BoundVolume,
+        replace: bool,
+    ) -> Result<Driver, Error> {
+        let state = self.cluster.snapshot();
+        let transfer = plan_transfer(&state, record, from_ref(volume), (random_u64(), Phase::Checking))?;
+
+        let key = (*record.key).clone();
+        let mut driver = Driver { agents: self.in_namespace(&key.namespace), key, transfer };
+        driver.plan_move(record, None, replace).await?;
+        Ok(driver)
+    }
+}
+
+/// Moves a volume, and waits until the slots that were healthy are so again. A fault of the new node must not take
+/// down one job after another.
+async fn move_and_start(
+    agents: &Agents,
+    record: &JobRecord,
+    volume: &BoundVolume,
+    replace: bool,
+) -> Result<(), Error> {
+    let key = &*record.key;
+    let driver = agents.plan_evacuation(record, volume, replace).await?;
+    let mut serving = driver.transfer.slots.clone();
+    serving.retain(|slot| is_serving(&agents.cluster.snapshot(), key, slot));
+    driver.start_move().await?;
+
+    let ended = |state: &State| {
+        let transfer = state.jobs.get(key).and_then(|record| record.latest_transfer());
+        match transfer.map(|transfer| (transfer.phase, &transfer.message)) {
+            Some((Phase::Failed, message)) => Some(Err(Error::refused(message))),
+            Some((phase, _)) if phase.is_move() => None,
+            _ => Some(Ok(())),
+        }
+    };
+    agents.until(ended).await?;
+
+    let deadlines = record.current().job.groups.values().map(|spec| spec.update.healthy_deadline);
+    let healthy = agents.until(|state| {
+        let is_stopped = state.jobs.get(key).is_none_or(|record| record.stopped);
+        (is_stopped || serving.iter().all(|slot| is_serving(state, key, slot))).then_some(())
+    });
+    let healthy = tokio::time::timeout(deadlines.max().unwrap_or_default(), healthy).await;
+    healthy.map_err(|_| Error::refused("it did not become healthy after its move"))
+}
+
+fn is_serving(state: &State, job: &JobKey, (group, index): &Slot) -> bool {
+    let Some(record) = state.jobs.get(job) else { return false };
+    record.spec(group).is_some_and(|spec| !spec.kind.is_batch())
+        && state.occupant(record, group, *index).is_some_and(|alloc| alloc.healthy)
+}
