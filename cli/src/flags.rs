@@ -59,7 +59,7 @@ const RULES: &[Rule] = &[
     Rule(Except("status, logs, why, events, audit, plan, history, export, runs, uptime, whoami, doctor, alloc *, node, \
                  node status, deployment list, deployment status, secret list, secret history, secret get, \
                  alert, alert list, alert history, alert status, alert export, join-token list, token list, \
-                 service list, ingress status, volume list, server members, operator settings, operator settings get, operator key status, \
+                 service list, ingress status, registry list, volume list, server members, operator settings, operator settings get, operator key status, \
                  operator member list, operator snapshot save"),
         Always, "--stale", "applies only to commands that read from a cluster and change nothing"),
     Rule(Only("logs"), Always, "--stale", "has no effect, because only the leader can read logs"),

@@ -14,8 +14,9 @@ use pki::{purpose, seal};
 use proto::error::Error;
 use proto::ids::{AllocId, NodeId, random_u64};
 use proto::key::ClusterKey;
-use proto::model::Group;
+use proto::model::{Auth, Group};
 use proto::wire::v1;
+use server_core::state::logins::{Login, LoginId};
 use server_core::state::secrets::{DataKey, RestoredSecrets, SealedValue, SecretId, SecretVersion, pins};
 use server_core::state::{Kind, State};
 
@@ -26,6 +27,7 @@ use crate::membership::certificates::Certificates;
 const KEY_FILE: &str = "secrets.key";
 /// Maximum size of the values of one allocation, which must fit into a message to its agent.
 const BYTES_PER_ALLOC: usize = 1 << 20;
+const SNAPSHOT_LABEL: &str = "snapshot";
 const REWRAP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A key that can wrap the data key, with its fingerprint.
@@ -93,6 +95,41 @@ impl SecretStore {
         self.open(state, &label(id), sealed)
     }
 
+    /// Decrypts a login.
+    ///
+    /// # Errors
+    /// Those of [`Self::open`].
+    pub fn login(&self, state: &State, id: &LoginId, login: &Login) -> Result<Auth, Error> {
+        let password = self.open(state, &id.label(), &login.password.sealed)?;
+        Ok(Auth {
+            username: login.username.clone(),
+            password: String::from_utf8_lossy(&password).into_owned(),
+        })
+    }
+
+    /// Encrypts a snapshot, so that the cluster key alone opens it.
+    ///
+    /// # Errors
+    /// Fails if this server does not have the current key.
+    pub fn seal_snapshot(&self, state: &State, snapshot: &[u8]) -> Result<Vec<u8>, Error> {
+        let (_, key) = self.wrapping_key(state)?;
+        seal::seal(&mac(&key, SNAPSHOT_LABEL.as_bytes()), SNAPSHOT_LABEL, snapshot).map_err(internal)
+    }
+
+    /// Decrypts the result of [`Self::seal_snapshot`] with this server's keys or with `old_keys`.
+    ///
+    /// # Errors
+    /// `refused` if no key matches, or if the snapshot was modified.
+    pub fn open_snapshot(&self, sealed: &[u8], old_keys: &[ClusterKey]) -> Result<Vec<u8>, Error> {
+        let keys: Vec<Secret> =
+            self.keys(old_keys).iter().map(|key| mac(key, SNAPSHOT_LABEL.as_bytes())).collect();
+        seal::open(&keys, SNAPSHOT_LABEL, sealed).map_err(|_| {
+            Error::refused("the snapshot was encrypted with another cluster key, or is corrupt").hint(format!(
+                "pass `--key-file` with the cluster key of that time, or with `{KEY_FILE}` of a server without one"
+            ))
+        })
+    }
+
     /// Adds to each assignment the values that its allocation pins, if that allocation is on `node`.
     pub fn fill(&self, state: &State, node: NodeId, assignments: &mut [v1::Assignment]) {
         for assignment in assignments {
@@ -110,8 +147,17 @@ impl SecretStore {
         }
     }
 
-    /// Adds the secrets that a group pins to an assignment, or the reasons why they are unavailable.
+    /// Adds the logins and the secrets of a group to an assignment, or the reasons why secrets are unavailable.
     pub fn fill_for(&self, state: &State, namespace: &str, group: &Group, assignment: &mut v1::Assignment) {
+        for (id, login) in state.registry_logins(namespace, group) {
+            // Without the login, the pull fails and says so.
+            if let (LoginId::Registry { host, .. }, Ok(Auth { username, password })) =
+                (id, self.login(state, id, login))
+            {
+                assignment.logins.insert(host.clone(), v1::Auth { username, password });
+            }
+        }
+
         let mut bytes = 0;
         for (name, pin) in pins(group) {
             let version = state.secrets.get(namespace, name).and_then(|secret| secret.resolve(pin));
@@ -192,11 +238,13 @@ impl SecretStore {
     }
 
     fn unwrap(&self, key: &DataKey, other_keys: &[ClusterKey]) -> Option<Secret> {
+        seal::open(&self.keys(other_keys), purpose::SECRETS, &key.wrapped).ok()?.try_into().ok()
+    }
+
+    fn keys(&self, other_keys: &[ClusterKey]) -> Vec<Secret> {
         let local = ClusterKey::read_all(&self.key_file).unwrap_or_default();
         let keys = self.certificates.iter().flat_map(Certificates::wrapping_keys);
-        let secrets: Vec<Secret> =
-            keys.chain(local.iter().chain(other_keys).map(derive)).map(|it| it.1).collect();
-        seal::open(&secrets, purpose::SECRETS, &key.wrapped).ok()?.try_into().ok()
+        keys.chain(local.iter().chain(other_keys).map(derive)).map(|(_, secret)| secret).collect()
     }
 
     /// Returns the key that should wrap the data key. Creates the key file if it is needed and missing.

@@ -54,7 +54,7 @@ fn readme_installs_and_deploys_and_down_leaves_nothing() {
     assert_eq!(machine.run_ok(&format!("curl -sS 10.0.0.1:{port}")), "hello");
     machine.deploy(&both(IDLE, "")[..1]);
 
-    as_user(&machine, "sudo minijob down --keep-tasks; sudo minijob up");
+    as_user(&machine, "sudo minijob down --keep-tasks --yes; sudo minijob up");
     machine.run_ok("minijob exec web.0 -- true");
     assert_eq!(pids(&machine.json("status web")), pids(&status));
 

@@ -48,6 +48,9 @@ ingress enable n                | JOB --email --acme-directory --acme-ca-file --
 ingress disable n               | JOB
 ingress retry j                 | JOB
 secret set s                    | JOB FOLLOW --from-file --no-rollback
+registry login r --username=u   | JOB
+registry logout r               | JOB
+registry list                   | JOB --stale
 secret list                     | JOB --stale
 secret history s                | JOB --stale
 secret get s                    | JOB --stale --version
@@ -101,6 +104,7 @@ node uncordon n                 | CLUSTER
 node drain n                    | CLUSTER --deadline --no-deadline --force --cancel --detach --message --maintenance-timeout --move-volumes
 node drain n --move-volumes     | CLUSTER --deadline --no-deadline --message --maintenance-timeout --yes --detach
 node drain n --cancel           | CLUSTER
+node replace n m                | CLUSTER --yes
 node purge n                    | CLUSTER
 node stop-unknown n             | CLUSTER --job
 join-token create               | CLUSTER --ttl --uses --node --quiet
@@ -136,6 +140,8 @@ operator member reinstate m     | CLUSTER
 operator token rotate           | CLUSTER --out --key-file
 operator token rotate --key-file f | --addr --context --json --out
 operator snapshot save f        | READ --force
+operator snapshot bucket u      | CLUSTER
+operator snapshot bucket --off  | CLUSTER
 operator snapshot inspect f     | --json
 operator snapshot restore f     | CLUSTER --yes --force --key-file --discard-secrets
 token create t --role viewer    | CLUSTER --scope --ttl

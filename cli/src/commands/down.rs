@@ -1,6 +1,5 @@
 //! `minijob down`: stops and removes the system services that `up` installed.
 
-use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use client::agent::Agent;
@@ -8,12 +7,14 @@ use client::config::Config;
 use client::drivers::docker;
 use executor::TASK_SLICE;
 use proto::error::Error;
+use proto::view::ServerView;
 
+use super::prompt::confirm_plan;
 use super::up;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::install::{self, Systemd};
-use crate::output::{Out, terminal};
+use crate::output::Out;
 use crate::{daemon, runtime};
 
 const EXAMPLES: &str = "\
@@ -33,13 +34,21 @@ pub struct Args {
     /// Delete the server and agent data, including jobs, logs and the token
     #[arg(long)]
     pub purge: bool,
-    /// Do not ask for confirmation before deleting data
-    #[arg(long)]
+    /// Do not ask for confirmation
+    #[arg(short, long)]
     pub yes: bool,
 }
 
+/// What runs on this host.
+struct Host {
+    allocs: Vec<String>,
+    has_agent: bool,
+    /// The name of the server, and all servers as it sees them.
+    server: Option<(String, Vec<ServerView>)>,
+}
+
 /// # Errors
-/// `Kind::Refused` if systemd is not running, the purge is not confirmed, or something cannot be stopped or
+/// `Kind::Refused` if systemd is not running, the user does not confirm, or something cannot be stopped or
 /// removed. `Kind::Forbidden` if the user is not root.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if !install::is_booted() {
@@ -52,11 +61,28 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         return Err(Error::forbidden(message).hint("run `sudo minijob down`").into());
     }
     let (server, agent) = up::configs(global)?;
+    let probe = up::Probe::local(&server, &agent);
     let agent_data = agent.data_dir.value;
     let data_dirs = [server.data_dir.value, agent_data.clone()];
     let purge_dirs = if args.purge { install::data_dirs(&data_dirs) } else { Vec::new() };
-    confirm(args, &purge_dirs)?;
     let systemd = Systemd { program: "systemctl" };
+
+    if !args.yes {
+        let members = || runtime::single_threaded(async { Ok(probe.members().await) }).unwrap_or_default();
+        let host = Host {
+            allocs: client::store::allocs::live_names(&agent_data),
+            has_agent: systemd.is_in_use(install::AGENT),
+            server: systemd.is_in_use(install::SERVER).then(|| (server.name.value, members())),
+        };
+        let steps = consequences(args, &host, &purge_dirs);
+        if !steps.is_empty() {
+            confirm_plan(
+                "`down` removes minijob from this host (`minijob stop` stops a job), and would",
+                steps,
+            )?;
+        }
+    }
+
     let was_in_use = systemd.is_in_use(install::AGENT) || systemd.is_in_use(install::SERVER);
     let mut actions = Vec::new();
     stop(systemd, install::AGENT, &mut actions)?;
@@ -88,19 +114,33 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     Out::new(global).report(&serde_json::json!({"changed": changed, "done": actions}), summary)
 }
 
-/// Asks for confirmation before deleting data, unless `--yes` was given.
-fn confirm(args: &Args, purge_dirs: &[PathBuf]) -> Result<(), Error> {
-    if purge_dirs.is_empty() || args.yes {
-        return Ok(());
+/// Describes what the command would stop and delete.
+fn consequences(args: &Args, host: &Host, purge_dirs: &[PathBuf]) -> Vec<String> {
+    let mut steps = Vec::new();
+    if !args.keep_tasks && !host.allocs.is_empty() {
+        steps.push(format!("stop {}; those with local data cannot start elsewhere", host.allocs.join(", ")));
     }
-    let names = purge_dirs.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(" and ");
-    let is_yes = |answer: String| answer == "y" || answer == "yes";
-    let prompt = format!("delete {names}, including all jobs and logs? [y/N] ");
-    if std::io::stdin().is_terminal() && terminal::ask(&prompt).is_some_and(is_yes) {
-        return Ok(());
+    if host.has_agent {
+        steps.push("stop and uninstall the agent".to_owned());
     }
-    let message = format!("this would delete {names}, including all jobs and logs");
-    Err(Error::refused(message).hint("pass `--yes` to confirm"))
+    if let Some((name, members)) = &host.server {
+        steps.push(format!("stop and uninstall server {name}; {}", describe_quorum(name, members)));
+    }
+    steps.extend(
+        purge_dirs.iter().map(|dir| format!("delete {}, including all jobs and logs", dir.display())),
+    );
+    steps
+}
+
+fn describe_quorum(own: &str, members: &[ServerView]) -> String {
+    let voters = members.iter().filter(|server| server.voter);
+    let total = voters.clone().count();
+    let remaining = voters.filter(|server| server.reachable && server.name != own).count();
+    match total {
+        0 => "it does not respond, so the effect on the quorum is unknown".to_owned(),
+        _ if remaining > total / 2 => format!("{remaining} of {total} servers keep the quorum"),
+        _ => format!("the cluster loses its quorum, with {remaining} of {total} servers left"),
+    }
 }
 
 fn stop(systemd: Systemd<'_>, unit: &str, actions: &mut Vec<String>) -> Result<(), Error> {
@@ -132,22 +172,4 @@ pub fn stop_local_tasks(data_dir: &Path, docker_config: &docker::Config) -> Resu
         tokio::task::spawn_blocking(move || executor::shut_down(&executor_handle)).await.ok();
         Ok(())
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn purge_requires_confirmation() {
-        let args = |yes| Args { keep_tasks: false, purge: true, yes };
-        let purge_dirs = [PathBuf::from("/var/lib/minijob/server")];
-        // On a terminal, the prompt would block the test.
-        if !std::io::stdin().is_terminal() {
-            let error = confirm(&args(false), &purge_dirs).expect_err("the purge is not confirmed");
-            assert!(error.message.contains("/var/lib/minijob/server") && error.hint.contains("--yes"));
-        }
-        assert_eq!(confirm(&args(true), &purge_dirs), Ok(()));
-        assert_eq!(confirm(&args(false), &[]), Ok(()));
-    }
 }

@@ -29,6 +29,7 @@ mod plan;
 mod prompt;
 mod rebalance;
 mod registrator;
+mod registry;
 mod restart;
 mod revert;
 mod run;
@@ -126,6 +127,7 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
             "service",
             "ingress",
             "secret",
+            "registry",
         ],
     ),
     ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
@@ -171,6 +173,8 @@ pub enum Command {
     Ingress(ingress::Args),
     /// Set, list, read and remove secrets
     Secret(secret::Args),
+    /// Manage the logins to container registries
+    Registry(registry::Args),
     /// Stop jobs
     Stop(stop::Args),
     /// Start a stopped job
@@ -273,6 +277,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Signal(args) => signal::main(&args, &in_context()?),
         Command::Ingress(args) => ingress::main(&args, &in_context()?),
         Command::Service(args) => service::main(&args, &in_context()?),
+        Command::Registry(args) => registry::main(&args, &in_context()?),
         Command::Secret(args) => secret::main(&args, &in_context()?),
         Command::Stop(args) => stop::main(&args, &in_context()?),
         Command::Start(args) => start::main(&args, &in_context()?),

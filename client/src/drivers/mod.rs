@@ -354,6 +354,9 @@ pub trait Containers: Send + Sync {
         Vec::new()
     }
 
+    /// Sets the logins, by registry, for the pulls of an allocation whose containers have no `auth`.
+    fn set_logins(&self, _alloc: AllocId, _logins: std::collections::BTreeMap<String, Auth>) {}
+
     /// Resolves an image tag to its current `sha256:...` digest by querying the registry. Uses `auth` if
     /// given, and the node's credentials otherwise.
     async fn digest(&self, _image: String, _auth: Option<Auth>) -> Result<String, String> {

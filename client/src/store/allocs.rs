@@ -212,6 +212,19 @@ fn quarantine(id: AllocId, path: &Path, error: RecordError, now: Timestamp) -> C
     Corrupt { id, moved_to, error }
 }
 
+/// Returns the names of the allocations in a data directory that have not ended. It changes nothing, so the agent may
+/// be running. Unreadable records are left out.
+#[must_use]
+pub fn live_names(data_dir: &Path) -> Vec<String> {
+    let dirs = std::fs::read_dir(data_dir.join("allocs")).into_iter().flatten().flatten();
+    let records = dirs.filter_map(|dir| Record::decode(&std::fs::read(dir.path().join("record")).ok()?).ok());
+    let live = records.filter(|record| !client_core::lifecycle::has_ended(&record.tasks));
+
+    let mut names: Vec<String> = live.map(|record| record.spec.origin().name()).collect();
+    names.sort();
+    names
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::record::tests::record;

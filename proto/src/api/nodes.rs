@@ -2,7 +2,7 @@
 
 use super::{DurationParam, EncodedJob};
 use crate::ids::Revision;
-use crate::view::{LossView, MonitoredList, NodeList, NodeStatus, WriteResult};
+use crate::view::{LossView, MonitoredList, NodeList, NodeReplacement, NodeStatus, WriteResult};
 
 operations! {
     /// List nodes
@@ -95,5 +95,16 @@ operations! {
     /// Resume rescheduling after a mass loss of nodes
     ResumeRescheduling -> WriteResult, Needs(Operator), LeaderWrite, post "/v1/reschedule/resume" {
         body + request_id {}
+    }
+
+    /// Give the roles of a host that is gone to a new one
+    ReplaceNode -> NodeReplacement, Needs(Admin), LeaderWrite, post "/v1/nodes/{name}/replace" {
+        path { name: String }
+        body {
+            /// The new node.
+            node: String,
+            /// Only check and describe the replacement.
+            #[serde(default)] dry_run: bool,
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! The operations on secrets.
+//! The operations on secrets, and on the logins that are stored like them.
 
 use std::collections::BTreeMap;
 
-use crate::view::{SecretList, SecretValueView, SecretWrite, WriteResult};
+use crate::view::{BucketSnapshot, RegistryLogin, SecretList, SecretValueView, SecretWrite, WriteResult};
 
 operations! {
     /// List secrets and the jobs that use them
@@ -53,6 +53,55 @@ operations! {
         body {
             /// Defaults to the current version.
             version: Option<u64>,
+        }
+    }
+
+    /// List the logins to container registries
+    ListRegistries -> Vec<RegistryLogin>, Needs(Read), LeaderRead, get "/v1/registries" {
+        query { namespace: String }
+    }
+
+    /// Store the login with which all nodes pull from a registry. Without a namespace, it applies to all
+    LoginRegistry -> RegistryLogin, Needs(Submit), LeaderWrite, post "/v1/registries/{name}" {
+        path { name: String }
+        query { namespace: String }
+        body { username: String, password: String }
+    }
+
+    /// Remove the login to a registry
+    LogoutRegistry -> WriteResult, Needs(Submit), LeaderWrite, delete "/v1/registries/{name}" {
+        path { name: String }
+        query + request_id { namespace: String }
+    }
+
+    /// Upload encrypted snapshots to an S3 bucket from now on, and return the URL of the first
+    SetBucket -> String, Needs(Admin), LeaderWrite, post "/v1/snapshots/bucket" {
+        body {
+            /// `https://HOST/BUCKET/PREFIX`, optionally with `?region=NAME`.
+            url: String,
+            key_id: String,
+            secret_key: String,
+        }
+    }
+
+    /// Stop uploading snapshots
+    RemoveBucket -> WriteResult, Needs(Admin), LeaderWrite, delete "/v1/snapshots/bucket" {
+        query + request_id {}
+    }
+
+    /// Replace the cluster state with a snapshot from an S3 bucket
+    RestoreFromBucket -> BucketSnapshot, Needs(Admin), LeaderWrite, post "/v1/snapshots/restore" {
+        body + request_id {
+            /// The URL of a snapshot, or that of the bucket for its newest one.
+            url: String,
+            key_id: String,
+            secret_key: String,
+            /// Cluster keys that the snapshot may need besides those of the servers.
+            #[serde(default)] old_keys: Vec<String>,
+            /// Restores the snapshot of another cluster although this one has jobs.
+            #[serde(default)] force: bool,
+            /// Only download and describe the snapshot.
+            #[serde(default)] dry_run: bool,
         }
     }
 }

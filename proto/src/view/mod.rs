@@ -15,6 +15,7 @@ mod loss;
 mod members;
 mod nodes;
 mod rebalance;
+mod recovery;
 mod run_records;
 mod secrets;
 mod service_names;
@@ -41,6 +42,7 @@ pub use nodes::{
     ServerView, SlotView, TransferView, VolumeList, VolumeView,
 };
 pub use rebalance::{LeftAlloc, MoveStatus, MoveView, RebalanceView};
+pub use recovery::{BucketSnapshot, NodeReplacement, RegistryLogin};
 pub use run_records::{RunList, RunView, StartedRun};
 use schemars::JsonSchema;
 pub use secrets::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite};

@@ -176,6 +176,7 @@ impl Evaluator {
         let mut found = self.servers.borrow().clone();
         let snapshots = server_checks::snapshot_overdue(&self.alerting.name, self.snapshots.as_ref(), now);
         found.extend(snapshots.map(Finding::from));
+        found.extend(server_checks::upload_failing(state, now).map(Finding::from));
         self.observed.update_cluster(state, found, now);
     }
 

@@ -117,6 +117,15 @@ pub(super) fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> 
     full.into_iter().chain(expiring).map(Finding::from).collect()
 }
 
+/// Returns a condition if the leader cannot upload snapshots to the bucket.
+pub(super) fn upload_failing(state: &server_core::state::State, now: Timestamp) -> Option<Condition> {
+    let failure = state.snapshot_bucket()?.1.failure.as_ref()?;
+    let summary = format!("new snapshots of the cluster state do not reach the bucket: {failure}");
+    let mut alert = new_alert(AlertKind::SnapshotOverdue, "bucket".to_owned(), now, summary);
+    "minijob operator snapshot bucket URL".clone_into(&mut alert.next);
+    Some(alert.into())
+}
+
 /// Returns a condition if scheduled backups have failed and none has succeeded for two intervals.
 pub(super) fn snapshot_overdue(
     name: &str,

@@ -1,7 +1,9 @@
 //! Backup files. They are written atomically, are readable only by their owner, and replace an existing file
 //! only on request.
 
+pub mod bucket;
 pub mod scheduled;
+pub mod uploads;
 
 use std::fs::File;
 use std::io::{self, BufReader, Write};

@@ -1,4 +1,4 @@
-//! Writes the scheduled backups.
+//! Writes the scheduled backups. Every server does, because the leader's disk may be lost with the leader.
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -15,15 +15,17 @@ use server_core::state::backup::{self, Meta};
 
 use super::{BackupWriter, is_unfinished};
 use crate::cluster::Cluster;
+use crate::raft::Leadership;
 
 /// Delay after a failed backup. The usual causes, such as a full disk, need an operator.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum interval between directory scans. The clock may jump, or a file may be deleted.
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Age at which an unfinished backup file is deleted.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
-/// The configuration and counters of the leader's scheduled backups. Clones share the counters.
+/// The configuration and counters of a server's scheduled backups. Clones share the counters.
 #[derive(Clone, Debug)]
 pub struct ScheduledBackups {
     /// The destination directory. It is created if it is missing.
@@ -44,6 +46,14 @@ pub struct BackupCounters {
 /// Writes backups on schedule until canceled.
 pub(crate) async fn run(cluster: Cluster, scheduled: ScheduledBackups) {
     loop {
+        // A server that is cut off would replace its backups with copies of one outdated state.
+        let has_leader =
+            |now: &Leadership| (now.is_leader || now.leader.is_some()) && now.silent_since.is_none();
+        if !has_leader(&cluster.leadership().borrow()) || cluster.snapshot().leader_epoch.is_none() {
+            tokio::time::sleep(LEADER_POLL_INTERVAL).await;
+            continue;
+        }
+
         let (state, now, config) = (cluster.snapshot(), cluster.now(), scheduled.clone());
         let result = tokio::task::spawn_blocking(move || run_once(&config, &state, now)).await;
         let pause = match result {
@@ -78,7 +88,8 @@ fn run_once(scheduled: &ScheduledBackups, state: &State, now: Timestamp) -> io::
         step = scheduled.schedule.decide(&files, cluster_epoch, now);
     }
     for old in &step.remove {
-        std::fs::remove_file(dir.join(old))?;
+        // Another server may share the directory, and have removed the file.
+        proto::fs::remove_tree(&dir.join(old))?;
     }
     files.iter().filter(|name| is_unfinished(name)).for_each(|name| remove_abandoned(&dir.join(name)));
     Ok(step.wait)

@@ -17,7 +17,7 @@ use tonic::service::interceptor::InterceptedService;
 
 use crate::alerts::{Alerting, notify_when_leaderless};
 use crate::api;
-use crate::backup::scheduled::ScheduledBackups;
+use crate::backup::scheduled::{self, ScheduledBackups};
 use crate::cluster::Cluster;
 use crate::identity::{self, Identity};
 use crate::leader::{self, LeaderContext, Overrides};
@@ -181,7 +181,14 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         LeaderContext { cluster, membership, leases, monitored, overrides, snapshots, alerts }
     };
     tasks.spawn(leader::run(leader, cluster.leadership(), stop.clone()));
-    spawn_background_tasks((&tasks, &stop), &cluster, &hub, &membership, certificates.clone());
+    spawn_background_tasks(
+        (&tasks, &stop),
+        &cluster,
+        &hub,
+        &membership,
+        certificates.clone(),
+        snapshots.clone(),
+    );
     let services = services(&hub, &membership, certificates.as_ref(), &cluster);
     let context = api::Context {
         cluster: cluster.clone(),
@@ -226,7 +233,11 @@ fn spawn_background_tasks(
     hub: &Hub,
     membership: &Membership,
     certificates: Option<Certificates>,
+    snapshots: Option<ScheduledBackups>,
 ) {
+    if let Some(snapshots) = snapshots {
+        tasks.spawn(stop.clone().run_until_cancelled_owned(scheduled::run(cluster.clone(), snapshots)));
+    }
     tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(hub.secret_store().clone().rewrap(cluster.clone())));
     let acme = crate::acme::run(cluster.clone(), hub.secret_store().clone());

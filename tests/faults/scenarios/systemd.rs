@@ -112,7 +112,11 @@ fn container_on_the_configured_socket_survives_power_loss_and_is_removed_by_down
     assert!(status.contains("1 of 4"), "a reboot uses no restart attempt: {status}");
     assert!(!status.contains("exit code"), "the program did not exit by itself: {status}");
     assert_eq!(host.run_ok(&at("ps -q")).lines().count(), 1);
-    host.run_ok("minijob down");
+    let refusal = host.run_ok("! minijob down --purge 2>&1 </dev/null");
+    for text in [".0; those with local data", "loses its quorum", "delete /var/lib/minijob/server", "--yes"] {
+        assert!(refusal.contains(text), "{refusal}");
+    }
+    host.run_ok("! minijob down </dev/null && systemctl is-active minijob-agent && minijob down --yes");
     assert_eq!(host.run_ok(&at("ps -aq")), "", "{}", host.logs());
 }
 

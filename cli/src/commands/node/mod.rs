@@ -1,6 +1,7 @@
 //! `minijob node`: lists nodes and controls their scheduling eligibility.
 
 mod drain;
+mod replace;
 mod show;
 
 use proto::api::nodes::{CordonNode, GetNode, PurgeNode, StopUnknown, UncordonNode};
@@ -19,6 +20,7 @@ Examples:
   minijob node uncordon n1        Allow new allocations again
   minijob node drain n1           Move its allocations to other nodes
   minijob node drain n1 --cancel  Cancel the drain
+  minijob node replace n1 n4      Let a new host succeed one that is gone
   minijob node purge n1           Remove a node that is permanently down
   minijob node stop-unknown n1    Stop allocations that the servers do not know";
 
@@ -48,6 +50,8 @@ pub enum NodeCommand {
     /// If its agent returns, it stops the node's tasks. In a cluster with a key, it then needs a new token from
     /// `minijob join-token create` to join again.
     Purge(NodeArg),
+    /// Give the ingress and the pinned jobs of a lost host to a new one, and remove its server
+    Replace(replace::Args),
     /// Stop allocations that the servers do not know, as after a restore
     StopUnknown {
         /// Node name, ID or ID prefix
@@ -77,6 +81,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         Some(NodeCommand::Cordon(NodeArg { node })) => set_eligibility(node, false, global),
         Some(NodeCommand::Uncordon(NodeArg { node })) => set_eligibility(node, true, global),
         Some(NodeCommand::Drain(args)) => drain::main(args, global),
+        Some(NodeCommand::Replace(args)) => replace::main(args, global),
         Some(NodeCommand::Purge(NodeArg { node })) => {
             let result = api_client::send(global, &PurgeNode { name: node.clone() })?;
             Out::new(global).report(&result, &format!("{node}: purged"))

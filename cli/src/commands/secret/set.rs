@@ -9,13 +9,12 @@ use proto::api::secrets::SetSecrets;
 use proto::error::Error;
 use proto::ids::JobKey;
 use proto::view::{SECRET_BYTES, WriteResult};
-use rustix::termios::{QueueSelector, tcflush};
 
 use crate::api_client::Servers;
+use crate::commands::prompt::read_hidden;
 use crate::commands::run::{FollowArgs, Submitted};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::terminal::RawMode;
 use crate::output::{Out, Stderr, count};
 
 const EXAMPLES: &str = "\
@@ -123,7 +122,8 @@ fn sources<'a>(args: &'a Args, global: &Global) -> Result<Vec<(JobKey, Option<&'
 fn read_value(id: &JobKey, file: Option<&Path>, stderr: Stderr) -> Result<Vec<u8>, Error> {
     let value = match file {
         Some(path) => File::open(path).and_then(read_limited),
-        None if io::stdin().is_terminal() => prompt(id, stderr),
+        None if io::stdin().is_terminal() => read_hidden(&format!("the value of secret {id}"), stderr)
+            .map_err(|error| io::Error::other(format!("{error}; see --from-file"))),
         None => read_limited(io::stdin()),
     };
     let source = file.map_or("standard input".into(), Path::to_string_lossy);
@@ -137,32 +137,6 @@ fn read_value(id: &JobKey, file: Option<&Path>, stderr: Stderr) -> Result<Vec<u8
 fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
     let mut value = Vec::new();
     from.take(SECRET_BYTES as u64 + 1).read_to_end(&mut value).map(|_| value)
-}
-
-/// Reads one line from the terminal without echo.
-fn prompt(id: &JobKey, stderr: Stderr) -> io::Result<Vec<u8>> {
-    stderr.notice(&format!("type the value of secret {id} and press Enter; the input is not shown"));
-    let (_raw, mut value, mut keys) = (RawMode::enter()?, Vec::new(), vec![0; SECRET_BYTES]);
-    loop {
-        let length = io::stdin().read(&mut keys)?;
-        for (at, key) in keys[..length].iter().enumerate() {
-            match key {
-                b'\r' | b'\n' if keys[at..length].trim_ascii().is_empty() => return Ok(value),
-                // Backspace removes a whole UTF-8 character.
-                0x08 | 0x7f => while value.pop().is_some_and(|byte: u8| byte & 0xc0 == 0x80) {},
-                b'\t' | 0x20.. => value.push(*key),
-                _ => {
-                    // The shell would run the remaining lines of a paste.
-                    tcflush(io::stdin(), QueueSelector::IFlush)?;
-                    let message = "the input was canceled or has several lines; see --from-file";
-                    return Err(io::Error::other(message));
-                }
-            }
-        }
-        if length == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
 }
 
 fn warning(value: &[u8]) -> Option<&'static str> {

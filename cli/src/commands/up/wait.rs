@@ -150,6 +150,12 @@ impl Probe {
         Ok(nodes.iter().any(|node| node.name == self.node && node.liveness == Liveness::Up))
     }
 
+    /// Returns the servers as the local one sees them, or none if it does not answer.
+    pub async fn members(&self) -> Vec<ServerView> {
+        let Ok(servers) = self.servers() else { return Vec::new() };
+        servers.send(&ListServers {}).await.map(|list| list.items).unwrap_or_default()
+    }
+
     /// Returns whether the local server responds but has not joined a cluster yet.
     async fn is_bootstrapping(&self) -> bool {
         if self.ca.as_ref().is_some_and(|ca| !ca.exists()) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::ids::{AllocId, ClusterEpoch, Revision};
-use proto::model::SecretValues;
+use proto::model::{Auth, SecretValues};
 use proto::wire::{BadMessage, v1};
 
 use crate::spec::{self, Spec};
@@ -98,6 +98,23 @@ pub struct Secrets {
     pub values: SecretValues,
     /// The reasons why the servers cannot provide a secret, by its name.
     pub errors: BTreeMap<String, String>,
+    /// The logins to the registries of the allocation's images, by host.
+    pub logins: BTreeMap<String, Auth>,
+}
+
+impl Secrets {
+    /// Takes the confidential parts out of an assignment.
+    #[must_use]
+    pub fn take(assignment: &mut v1::Assignment) -> Self {
+        let logins = std::mem::take(&mut assignment.logins).into_iter();
+        Self {
+            values: SecretValues(std::mem::take(&mut assignment.secrets)),
+            errors: std::mem::take(&mut assignment.secret_errors),
+            logins: logins
+                .map(|(host, v1::Auth { username, password })| (host, Auth { username, password }))
+                .collect(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -232,10 +249,7 @@ fn update_from_wire(
     mut assignments: Vec<v1::Assignment>,
     released: Vec<u64>,
 ) -> Result<AssignmentUpdate, BadMessage> {
-    let secrets = assignments.iter_mut().map(|item| {
-        let values = SecretValues(std::mem::take(&mut item.secrets));
-        (AllocId(item.alloc_id), Secrets { values, errors: std::mem::take(&mut item.secret_errors) })
-    });
+    let secrets = assignments.iter_mut().map(|item| (AllocId(item.alloc_id), Secrets::take(item)));
     let secrets = secrets.filter(|(_, secrets)| *secrets != Secrets::default()).collect();
     let status = |assignment: v1::Assignment| match v1::DesiredStatus::try_from(assignment.desired_status) {
         Ok(v1::DesiredStatus::Stop) if assignment.is_superseded => DesiredStatus::Superseded,

@@ -43,7 +43,7 @@ pub mod volume_data;
 mod volumes;
 mod watch;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -133,6 +133,8 @@ struct Shared {
     images: Images,
     volume_claims: volumes::Claims,
     sandbox_lock: tokio::sync::Mutex<()>,
+    /// The logins that the servers have sent, by allocation and registry.
+    logins: Mutex<BTreeMap<u64, BTreeMap<String, Auth>>>,
     /// Serializes the checks of containers, which share one container name.
     preflight_lock: tokio::sync::Mutex<()>,
     /// Held for reading while the containers of an allocation are being removed.
@@ -187,6 +189,7 @@ impl DockerDriver {
             networks: Networks::default(),
             images: Images::new(images),
             volume_claims: Mutex::default(),
+            logins: Mutex::default(),
             sandbox_lock: tokio::sync::Mutex::default(),
             preflight_lock: tokio::sync::Mutex::default(),
             releases: tokio::sync::RwLock::default(),
@@ -347,6 +350,15 @@ impl Containers for DockerDriver {
         let pulling = self.shared.pulling.lock();
         let of_alloc = pulling.iter().filter(|(id, _)| id.alloc == alloc.0);
         of_alloc.map(|(id, progress)| (id.task.clone(), *progress.borrow())).collect()
+    }
+
+    fn set_logins(&self, alloc: AllocId, logins: BTreeMap<String, Auth>) {
+        let mut all = self.shared.logins.lock();
+        if logins.is_empty() {
+            all.remove(&alloc.0);
+        } else {
+            all.insert(alloc.0, logins);
+        }
     }
 
     async fn digest(&self, image: String, auth: Option<Auth>) -> Result<String, String> {

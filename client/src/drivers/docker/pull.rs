@@ -13,6 +13,8 @@ use crate::drivers::{AttemptId, Container};
 
 /// Message fragments with which a registry reports that it does not have an image.
 const GONE_PATTERNS: [&str; 3] = ["manifest unknown", "name unknown", ": not found"];
+/// The messages of registries that want a login.
+const LOGIN_PATTERNS: [&str; 2] = ["no basic auth credentials", "unauthorized"];
 
 /// Publishes the progress of a pull until it is dropped.
 struct ShownProgress<'a>(&'a Shared, &'a AttemptId);
@@ -117,7 +119,10 @@ impl Shared {
                 auth.username
             )));
         }
-        let request = PullRequest { name, platform: settings.platform.clone(), auth: settings.auth.clone() };
+        let login = || self.logins.lock().get(&id.alloc)?.get(&name.registry).cloned();
+        let auth = settings.auth.clone().or_else(login);
+        let has_auth = auth.is_some();
+        let request = PullRequest { name, platform: settings.platform.clone(), auth };
         let pull = self.images.pull(client, request);
         self.pulling.lock().insert(id.clone(), pull.progress());
         let _shown = ShownProgress(self, id);
@@ -125,7 +130,7 @@ impl Shared {
             Ok(pulled) => {
                 let image = self.daemon.optional(client.inspect_image(&settings.reference()).await)?;
                 if let Some(id) = image.and_then(|image| image.id) {
-                    let is_private = pulled.is_new && settings.auth.is_some();
+                    let is_private = pulled.is_new && has_auth;
                     self.images.open_to(&id, namespaces::of(&container.job), is_private).await;
                 }
                 Ok(())
@@ -140,6 +145,11 @@ impl Shared {
                      `minijob restart {job} --pull` ({text})",
                     settings.image
                 )))
+            }
+            Err(ImageError::Rejected(text))
+                if settings.auth.is_none() && LOGIN_PATTERNS.iter().any(|it| text.contains(it)) =>
+            {
+                Err(rejected(format!("{text}; `minijob registry login` gives all nodes a login")))
             }
             Err(error) => Err(DockerError::Image(error)),
         }

@@ -262,6 +262,7 @@ impl Alloc {
         let id = self.record.id;
         self.shared.tasks.conditions.forget(id);
         self.shared.tasks.local_allocs.remove(id);
+        self.shared.tasks.driver.containers().set_logins(id, Default::default());
         self.shared.views.lock().remove(&id);
         match self.shared.tasks.run_for(self.spec.job_key(), move || store.remove(id)).await {
             Ok(Ok(())) => tracing::debug!(alloc = %id, "allocation removed"),

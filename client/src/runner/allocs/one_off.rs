@@ -10,7 +10,6 @@ use client_core::one_off::{self, Derived};
 use client_core::spec;
 use proto::error::Error;
 use proto::ids::AllocId;
-use proto::model::SecretValues;
 use proto::wire::v1::OpenExec;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -52,7 +51,8 @@ impl Manager {
         let invalid = || Error::refused("the agent cannot decode the task, so it may need an upgrade");
         let epoch = self.newest.filter(|_| self.shutdown.is_none()).ok_or_else(stopping)?.cluster_epoch;
         let (id, mut task) = (AllocId(request.alloc_id), request.one_off.unwrap_or_default());
-        let assignment = task.assignment.take().unwrap_or_default();
+        let mut assignment = task.assignment.take().unwrap_or_default();
+        let secrets = Secrets::take(&mut assignment);
         let spec = assignment.spec.and_then(|spec| spec::from_wire(spec).ok()).ok_or_else(invalid)?;
         let views: Vec<View> = self.allocs.values().map(|handle| handle.view()).collect();
         let live = views.iter().filter(|view| !view.status.state.is_terminal());
@@ -61,10 +61,8 @@ impl Manager {
         let Derived { spec, read_only } = one_off::derive(spec, command, &task, &live).ok_or_else(invalid)?;
 
         self.shared.tasks.one_offs.send_modify(|all| drop(all.insert(id, Arc::new(spec.clone()))));
-        let secrets = Secrets { values: SecretValues(assignment.secrets), errors: assignment.secret_errors };
-        let secrets = spec.group.has_secrets().then_some((id, secrets)).into_iter().collect();
         let start = Action::Start(id, Box::new(spec));
-        self.receive_secrets(secrets, std::slice::from_ref(&start)).await;
+        self.receive_secrets([(id, secrets)].into(), std::slice::from_ref(&start)).await;
         self.act(start, epoch).await;
         let caller = CancellationToken::new();
         self.remove_one_off_after(id, caller.clone().cancelled_owned());

@@ -37,12 +37,25 @@ impl Alloc {
 }
 
 impl Manager {
+    /// Passes the registry logins to the driver, which keeps them in memory only.
+    fn receive_logins(&self, secrets: &mut BTreeMap<AllocId, Secrets>, actions: &[Action]) {
+        for (id, secrets) in secrets.iter_mut().filter(|(_, secrets)| !secrets.logins.is_empty()) {
+            let logins = std::mem::take(&mut secrets.logins);
+            let is_new = |action: &Action| matches!(action, Action::Start(new, _) if new == id);
+            if self.allocs.contains_key(id) || actions.iter().any(is_new) {
+                self.shared.tasks.driver.containers().set_logins(*id, logins);
+            }
+        }
+        secrets.retain(|_, secrets| *secrets != Secrets::default());
+    }
+
     /// Stores the secrets of an assignment message. This precedes its `actions`, which may start tasks.
     pub(super) async fn receive_secrets(
         &mut self,
         mut secrets: BTreeMap<AllocId, Secrets>,
         actions: &[Action],
     ) {
+        self.receive_logins(&mut secrets, actions);
         let mut starting = BTreeMap::new();
         for action in actions {
             match action {

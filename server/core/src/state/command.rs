@@ -176,6 +176,21 @@ pub enum Kind {
         id: u64,
         step: Box<super::volumes::Step>,
     },
+    /// Stores or removes a login to a registry or a bucket.
+    PutLogin {
+        id: super::logins::LoginId,
+        login: Option<super::logins::Login>,
+    },
+    /// Records that the uploads of snapshots fail, or work again.
+    ReportUpload {
+        url: String,
+        failure: Option<String>,
+    },
+    /// Gives the roles of a node that is down to another one.
+    ReplaceNode {
+        old: NodeId,
+        new: NodeId,
+    },
     /// Lets a job start on the data that its volumes on a node hold now.
     AcceptData {
         key: JobKey,

@@ -29,6 +29,7 @@ mod interruption;
 mod invariants;
 mod job_uids;
 mod jobs;
+pub mod logins;
 mod member_names;
 mod members;
 mod node_slots;

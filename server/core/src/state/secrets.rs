@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::rows;
 use super::deployment::is_same_spec;
+use super::logins::{Login, LoginId};
 use super::{Alloc, JobRecord, Rejection, State, VersionRecord, steps};
 
 /// The pin of a batch group, which always receives the current value. A real version number would make every
@@ -31,6 +32,8 @@ pub struct Secrets {
     pub key: Option<DataKey>,
     #[serde(with = "rows")]
     pub all: imbl::OrdMap<SecretId, Arc<SecretRecord>>,
+    #[serde(default, with = "rows")]
+    pub logins: imbl::OrdMap<LoginId, Login>,
 }
 
 /// The random key that encrypts all secret values, including those of alert channels.
@@ -215,6 +218,7 @@ impl State {
     #[must_use]
     pub fn data_key_in_use(&self) -> Option<&DataKey> {
         let is_used = self.secrets.all.values().any(|secret| secret.digest.is_some())
+            || !self.secrets.logins.is_empty()
             || self.ingress.has_sealed_values()
             || self.alerts.secrets.values().any(|stored| referenced(stored).is_none());
         self.secrets.key.as_ref().filter(|_| is_used)

@@ -21,6 +21,7 @@ impl Handler for Diagnose {
         let alerting = Alerting::new(cluster.clone(), secret_store.clone(), membership.clone(), name);
         let state = cluster.snapshot();
         let mut items = of_state(&state);
+        items.extend(of_recovery(&state));
         for (_, status) in alerting.cluster_findings(snapshots.as_ref()).await {
             if let SubjectStatus::Firing(condition) = status {
                 items.extend(of_alert(condition.alert));
@@ -63,6 +64,32 @@ fn of_state(state: &State) -> Vec<Diagnosis> {
     if state.alerts.channels.is_empty() {
         let message = "no alert channel is configured, so failures are not notified";
         found.push(Diagnosis::warning(Topic::Alerts, message, "run `minijob alert add`"));
+    }
+    found
+}
+
+/// Finds what the replacement of a host has left undone, and what would keep the cluster from being rebuilt.
+fn of_recovery(state: &State) -> Vec<Diagnosis> {
+    let mut found = Vec::new();
+    if let Some(failure) = state.snapshot_bucket().and_then(|(_, login)| login.failure.clone()) {
+        let fix =
+            "let the servers reach the bucket, or set it again with `minijob operator snapshot bucket URL`";
+        found.push(Diagnosis::failure(Topic::Backups, failure, fix));
+    }
+    if state.ingress.settings.nodes.iter().any(|node| state.nodes.get(node).is_none()) {
+        let message = "an ingress node was purged, and no node has taken its place";
+        let fix = "run `minijob ingress enable NODE` for its successor, or for a remaining ingress node";
+        found.push(Diagnosis::warning(Topic::Routes, message, fix));
+    }
+
+    for volume in views::volume_list(state, |_| true).items {
+        let slot = proto::ids::JobKey::new(&volume.namespace, &volume.name);
+        let is_replaced = state.nodes.get(&volume.node).is_some_and(|node| node.is_replaced());
+        if volume.state == "missing" || (volume.state == "pending" && is_replaced) {
+            let message = format!("{slot} cannot start, because its data on {} is missing", volume.node_name);
+            let fix = format!("see `minijob why {slot}`, or run `minijob volume restore {slot} --from FILE`");
+            found.push(Diagnosis::failure(Topic::Disks, message, fix));
+        }
     }
     found
 }

@@ -91,6 +91,10 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
     let mut lookups: Vec<Lookup> = tags.iter().map(unresolved).collect();
     let (state, deadline) = (call.cluster.snapshot(), Instant::now() + DIGEST_TIMEOUT);
     let nodes = images::resolver_nodes(&state, job, DIGEST_NODES);
+    let login = |image: &str| {
+        let (id, login) = state.registry_login(&job.key.namespace, image)?;
+        call.context.secret_store.login(&state, id, login).ok()
+    };
     for (number, &node) in nodes.iter().enumerate() {
         // The tags of an arbitrary node say nothing about the job.
         let is_own =
@@ -106,7 +110,11 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
         }
         let requested = open.iter().map(|(tag, lookup)| read_digests::Image {
             name: tag.image.clone(),
-            auth: tag.auth.clone().map(|Auth { username, password }| v1::Auth { username, password }),
+            auth: tag
+                .auth
+                .clone()
+                .or_else(|| login(&tag.image))
+                .map(|Auth { username, password }| v1::Auth { username, password }),
             local_only: lookup.registry.is_none(),
         });
         let kind = agent_request::Kind::Digests(v1::ReadDigests { images: requested.collect() });

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use proto::api::Capability;
 use proto::api::jobs::{AcceptVolume, ListVolumes, MoveVolume, ReleaseVolume};
 use proto::error::Error;
-use proto::ids::{JobKey, NodeId, RequestId};
+use proto::ids::{JobKey, NodeId, random_request_id};
 use proto::model::{DataContent, Job, Volume};
 use proto::names::alloc_name;
 use proto::view::{VolumeList, WriteResult};
@@ -252,7 +252,7 @@ async fn accept(call: Call<'_>, key: &JobKey, node: NodeId, volumes: &[Volume]) 
     }
 
     // The request's own ID may belong to a rebinding.
-    let request = RequestId(proto::ids::random_u64().into());
+    let request = random_request_id();
     Call { request, ..call }.write_job(key, Kind::AcceptData { key: key.clone(), node, ids }).await.map(drop)
 }
 

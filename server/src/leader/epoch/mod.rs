@@ -13,7 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{clock, controller_loop, external_services, fitness, job_health, liveness, scheduler_loop};
 use crate::alerts::{self, Alerting};
-use crate::backup::scheduled::{self, ScheduledBackups};
+use crate::backup::scheduled::ScheduledBackups;
+use crate::backup::uploads;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
 use crate::raft::Leadership;
@@ -136,9 +137,7 @@ fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()
     loops.spawn(job_health::run(cluster()));
     loops.spawn(clock::tick(cluster()));
     alerts::spawn(&mut loops, &context.alerts, context.snapshots.as_ref());
-    if let Some(scheduled) = context.snapshots.clone() {
-        loops.spawn(scheduled::run(cluster(), scheduled));
-    }
+    loops.spawn(uploads::run(cluster(), context.alerts.secret_store.clone()));
     loops
 }
 

@@ -32,6 +32,8 @@ enum SentAlloc {
         secrets: u64,
         /// Changes when an operator accepts other data.
         data: u64,
+        /// Changes with each login to one of its registries.
+        logins: u64,
     },
     Stop,
 }
@@ -174,6 +176,7 @@ impl DesiredSet {
             is_canary: alloc.is_canary(),
             secrets: secrets.sum(),
             data: data_checksum(state, alloc),
+            logins: login_checksum(state, alloc),
         };
         if self.sent.get(&alloc.id) == Some(&sent) {
             return;
@@ -250,6 +253,14 @@ pub(super) fn stops_for_refused(
         }
     }
     delta
+}
+
+fn login_checksum(state: &State, alloc: &Alloc) -> u64 {
+    let logins =
+        state.spec_of(alloc).into_iter().flat_map(|spec| state.registry_logins(&alloc.job.namespace, spec));
+    // The end of a ciphertext is its authentication tag, which differs for each encryption.
+    let tags = logins.filter_map(|(_, login)| login.password.sealed.last_chunk().copied());
+    tags.map(u64::from_le_bytes).fold(0, u64::wrapping_add)
 }
 
 fn data_checksum(state: &State, alloc: &Alloc) -> u64 {

@@ -11,7 +11,7 @@ use proto::error::Error;
 use proto::ids::random_request_id;
 use proto::key::ClusterKey;
 use proto::model::Liveness;
-use proto::time::now;
+use proto::time::{Timestamp, now};
 use proto::view::WriteResult;
 use proto::wire::v1;
 use server_core::state::RECONNECT_TIME;
@@ -39,6 +39,7 @@ const EXAMPLES: &str = "\
 Examples:
   minijob operator snapshot restore before-upgrade.snapshot
   minijob operator snapshot restore --yes /mnt/backup/minijob.snapshot
+  minijob operator snapshot restore https://s3.example.com/backups/cluster
   minijob operator snapshot restore --key-file old.key last-year.snapshot
 
 Jobs, history, allocations and settings return to their state in the snapshot.
@@ -51,7 +52,7 @@ copy if it has a volume or a fence.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Snapshot file
+    /// Snapshot file, or the URL of a bucket for its newest snapshot
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// Do not ask for confirmation
@@ -72,16 +73,19 @@ pub struct Args {
 /// Fails if the file is invalid or the server rejects it, and with `Kind::Refused` if the restore is not
 /// confirmed.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let backup = read(&args.file)?;
-    let view = SnapshotSummary::new(&args.file, &backup);
-    drop(backup);
     let keys = args.key_file.as_deref().map(ClusterKey::read_all).transpose();
     let keys = keys.map_err(|error| Error::refused(error.to_string()))?;
-    confirm(args, &view)?;
+    let old_keys = keys.iter().flatten().map(ClusterKey::reveal).collect();
+    if let Some(url) = args.file.to_str().filter(|text| text.contains("://")) {
+        return super::bucket::restore(args, url, old_keys, global);
+    }
+
+    let view = SnapshotSummary::new(&args.file, &read(&args.file)?);
+    confirm(args, &view.file, &view.content(), view.taken_at)?;
     let first = v1::RestoreSnapshotRequest {
         request_id: Some(random_request_id().to_string()),
         force: args.force,
-        old_keys: keys.iter().flatten().map(ClusterKey::reveal).collect(),
+        old_keys,
         discard_secrets: args.discard_secrets,
         data: Bytes::new(),
     };
@@ -96,13 +100,17 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             "; the secrets have no values: run `minijob secret set` for each, and `minijob alert apply`";
     }
     let exit = Out::new(global).report(&result, &summary)?;
+    warn_about_differences(global).map(|()| exit)
+}
+
+pub(super) fn warn_about_differences(global: &Global) -> Result<(), Failure> {
     let warnings = with_servers(global, async |servers| {
         // The restore has happened, so a failed read must not fail the command.
         let failed = |error| vec![format!("cannot check the nodes: {error}; run `minijob status`")];
         Ok(differences(&servers).await.unwrap_or_else(failed))
     })?;
     warnings.iter().for_each(|warning| Stderr::new(global).notice(warning));
-    Ok(exit)
+    Ok(())
 }
 
 /// Waits for the agents to reconnect, and describes where the nodes may differ from the snapshot.
@@ -131,20 +139,18 @@ async fn differences(servers: &Servers) -> Result<Vec<String>, Error> {
 }
 
 /// Asks for confirmation before replacing the state, unless `--yes` was given.
-fn confirm(args: &Args, view: &SnapshotSummary) -> Result<(), Error> {
+pub(super) fn confirm(args: &Args, name: &str, content: &str, taken_at: Timestamp) -> Result<(), Error> {
     if args.yes {
         return Ok(());
     }
-    let taken = ago(now(), view.taken_at);
-    let content = view.content();
+    let taken = ago(now(), taken_at);
     if !io::stdin().is_terminal() {
         let message =
             format!("this would replace the entire cluster state with a snapshot taken {taken}: {content}");
         return Err(Error::refused(message).hint("pass `--yes` to confirm"));
     }
     let prompt = format!(
-        "{}: {content}, taken {taken}\nthis replaces the entire cluster state; type `restore` to confirm: ",
-        view.file
+        "{name}: {content}, taken {taken}\nthis replaces the entire cluster state; type `restore` to confirm: "
     );
     if terminal::ask(&prompt).is_some_and(|answer| answer == "restore") {
         return Ok(());

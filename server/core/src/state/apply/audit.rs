@@ -98,7 +98,9 @@ impl State {
                 to.map_or(("volume release", slots.clone()), |to| ("volume move", format!("{slots} to {}", node(&to))))
             }
             // Their handlers write the entry before an agent touches any data.
-            Kind::TransferVolumes { .. } | Kind::RemoveVolume { .. } => return None,
+            Kind::TransferVolumes { .. } | Kind::RemoveVolume { .. } | Kind::ReportUpload { .. } => return None,
+            Kind::PutLogin { id, login } => (if login.is_some() { "login set" } else { "login remove" }, id.label()),
+            Kind::ReplaceNode { old, new } => ("node replace", format!("{} with {}", node(old), node(new))),
             Kind::AcceptData { key, node: id, .. } => ("volume accept", format!("{} on {}", name(key), node(id))),
             Kind::ChangeAlerts(change) => alert_change(change)?,
             Kind::NodeEligibility { node: id, eligibility: Eligibility::Eligible } => ("node uncordon", node(id)),

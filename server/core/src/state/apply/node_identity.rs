@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use proto::ids::{AllocId, NodeId};
+use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{
     Eligibility, EventKind, MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, OnLoss, Reason,
     Subject,
 };
 use proto::time::Timestamp;
 
+use super::{ApplyResult, fail_on};
 use crate::state::admission::{DUPLICATE_AGENT, REPLACED_BY};
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, NodeRecord, Outcome, State};
+use crate::state::{Alloc, Changes, JobRecord, NodeRecord, Outcome, Rejection, State};
 
 impl State {
     /// Raises or clears the condition that reports a duplicate agent.
@@ -80,6 +81,7 @@ impl State {
                 }
                 text.push_str(&format!("; it stays cordoned until `minijob node uncordon {name}`"));
             }
+            self.pass_on_roles(&old, id, changes);
             if self.is_node_disposable(&old, self.now) {
                 self.remove_node(old_id, changes);
             } else {
@@ -91,7 +93,8 @@ impl State {
                 if self.reject_if_volumes_bound(old_id, name).is_some() {
                     text.push_str(&format!(
                         "; jobs with volumes on it wait: run `minijob volume move JOB {name} --no-copy` if the data is still \
-                         there, or `minijob volume release JOB` to start without it"
+                         there, `minijob volume restore JOB --from FILE` to restore a backup, or `minijob volume release JOB` to \
+                         start without it"
                     ));
                 }
                 let identity = Arc::new(identity);
@@ -100,6 +103,74 @@ impl State {
             }
             let draft = EventDraft::warning(EventKind::NodeRegistered, Subject::node(id), text);
             self.record(changes, draft.reason(Reason::Replaced));
+        }
+    }
+
+    /// Returns the reason why `new` cannot replace `old`, if there is one.
+    #[must_use]
+    pub fn reject_replacement(&self, old: NodeId, new: NodeId) -> Option<Rejection> {
+        let [old_name, new_name] = [old, new].map(|node| self.node_name(node));
+        if self.nodes.is_up(old) {
+            let hint = format!(
+                "run `minijob node drain {old_name} --move-volumes`, and `minijob down` on that host"
+            );
+            return Some(Rejection::refused(format!("node {old_name} is still up")).hint(hint));
+        }
+        let hint = "run `minijob up` on the new host first";
+        (!self.nodes.is_up(new)).then(|| Rejection::refused(format!("node {new_name} is down")).hint(hint))
+    }
+
+    /// Lets a node with another name succeed one that is down. That one is purged once no job depends on it.
+    pub(super) fn replace_node(
+        &mut self,
+        old: NodeId,
+        new: NodeId,
+        actor: &str,
+        changes: &mut Changes,
+    ) -> ApplyResult {
+        let record = self.require_node(old)?.clone();
+        fail_on(self.reject_replacement(old, new))?;
+        self.pass_on_roles(&record, new, changes);
+
+        let text = format!("{actor} replaced node {} with {}", record.identity.name, self.node_name(new));
+        let draft = EventDraft::info(EventKind::NodeRegistered, Subject::node(new), text);
+        self.record(changes, draft.reason(Reason::Replaced));
+
+        if self.is_node_disposable(&record, self.now) {
+            self.remove_node(old, changes);
+        } else {
+            let mut identity = (*record.identity).clone();
+            identity.attributes.insert(REPLACED_BY.to_owned(), new.to_string());
+            self.nodes.insert(old, NodeRecord { identity: Arc::new(identity), ..(*record).clone() });
+        }
+        Ok(self.written(true))
+    }
+
+    /// Returns the jobs whose current version pins a group to a node.
+    #[must_use]
+    pub fn jobs_pinned_to(&self, node: &NodeRecord) -> Vec<JobKey> {
+        self.jobs.keys_where(|record: &JobRecord| {
+            let mut pins =
+                record.current().job.groups.values().filter_map(|group| group.placement.node.as_ref());
+            pins.any(|pin| *pin == node.identity.name || pin.parse() == Ok(node.identity.id))
+        })
+    }
+
+    /// Gives the successor of a node its ingress and its pinned jobs.
+    fn pass_on_roles(&mut self, old: &NodeRecord, new: NodeId, changes: &mut Changes) {
+        let NodeIdentity { id, name, .. } = &*old.identity;
+        if self.ingress.settings.nodes.contains(id) {
+            let nodes = &mut Arc::make_mut(&mut self.ingress.settings).nodes;
+            nodes.remove(id);
+            nodes.insert(new);
+        }
+
+        let new_name = self.node_name(new);
+        for key in self.jobs_pinned_to(old) {
+            let Some(record) = self.jobs.get_mut(&key) else { continue };
+            let groups = record.current().job.groups.keys().map(|group| (group.clone(), 0)).collect();
+            record.move_pins(&groups, (*id, name), &new_name);
+            changes.jobs.insert(key);
         }
     }
 

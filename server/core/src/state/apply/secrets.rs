@@ -160,6 +160,7 @@ impl State {
             RestoredSecrets::Discarded => {
                 (self.ingress.account, self.ingress.certificates) = Default::default();
                 self.secrets.key = None;
+                self.secrets.logins.clear();
                 for_each_value(&mut self.secrets.all, |secret| {
                     let secret = Arc::make_mut(secret);
                     secret.digest = None;

@@ -1,5 +1,6 @@
 //! Scheduled backups: file names, the time of the next backup, and retention.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::ids::{ClusterEpoch, Revision};
@@ -50,6 +51,38 @@ fn parse_file_name(name: &str) -> Option<BackupName> {
     let time = format!("{date}T{}:{}:{}.{}Z", &clock[..2], &clock[2..4], &clock[4..6], &clock[6..]);
     let (taken_at, revision) = (time.parse().ok()?, Revision(revision.parse().ok()?));
     Some(BackupName { taken_at, revision, cluster_epoch: cluster_epoch.parse().ok()? })
+}
+
+/// Returns the backups among `files` with their cluster epochs and times, newest first.
+#[must_use]
+pub fn newest_first(files: &[String]) -> Vec<(&String, ClusterEpoch, Timestamp)> {
+    let mut all: Vec<_> = files.iter().filter_map(|file| Some((parse_file_name(file)?, file))).collect();
+    all.sort();
+    all.into_iter().rev().map(|(parsed, file)| (file, parsed.cluster_epoch, parsed.taken_at)).collect()
+}
+
+/// Returns the backups to delete from a bucket. It keeps those of the last hour, the first of each of the last 48
+/// hours and 30 days that have one, and all of other cluster epochs.
+///
+/// The leader uploads after each change, so a plain count would let a bad afternoon displace every good backup.
+#[must_use]
+pub fn expired_uploads(files: &[String], cluster_epoch: ClusterEpoch, now: Timestamp) -> Vec<&String> {
+    const HOUR_MS: u64 = 3_600_000;
+
+    let mut own = newest_first(files);
+    own.retain(|(_, epoch, _)| *epoch == cluster_epoch);
+
+    let mut kept: BTreeSet<&String> = own.first().map(|(file, ..)| *file).into_iter().collect();
+    for (period_ms, count) in [(HOUR_MS, 48), (24 * HOUR_MS, 30)] {
+        let periods = own.chunk_by(|(.., one), (.., other)| one.0 / period_ms == other.0 / period_ms);
+        kept.extend(periods.take(count).filter_map(<[_]>::last).map(|(file, ..)| *file));
+    }
+
+    let is_recent = |at: Timestamp| at.0.abs_diff(now.0) < HOUR_MS;
+    own.iter()
+        .filter(|(file, _, at)| !kept.contains(file) && !is_recent(*at))
+        .map(|(file, ..)| *file)
+        .collect()
 }
 
 impl Schedule {
@@ -165,5 +198,24 @@ mod tests {
             "at least one backup is always kept"
         );
         assert!(hourly(5).decide(&files, ClusterEpoch(5), now).remove.is_empty());
+    }
+
+    #[test]
+    fn frequent_uploads_displace_no_older_backup() {
+        const MINUTE_MS: u64 = 60_000;
+        let name = |epoch, minute: u64| {
+            let meta = Meta::new(&crate::state::State::default(), Timestamp(minute * MINUTE_MS));
+            file_name(&Meta { cluster_epoch: ClusterEpoch(epoch), ..meta })
+        };
+        let end = 40 * 24 * 60;
+        let minutes = (0..end - 600).step_by(60).chain(end - 600..end);
+        let mut files: Vec<String> = minutes.map(|minute| name(1, minute)).collect();
+        files.extend([name(2, 0), "notes.txt".to_owned()]);
+
+        let expired = expired_uploads(&files, ClusterEpoch(1), Timestamp(end * MINUTE_MS));
+        for kept in [name(2, 0), name(1, end - 59), name(1, end - 48 * 60), name(1, 10 * 24 * 60)] {
+            assert!(!expired.contains(&&kept), "{kept}");
+        }
+        assert_eq!(files.len() - expired.len(), 2 + 59 + 48 + 28);
     }
 }

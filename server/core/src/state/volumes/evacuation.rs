@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use proto::encoding::optional_millis;
-use proto::ids::NodeId;
+use proto::ids::{JobKey, NodeId};
 use proto::names::alloc_name;
 use serde::{Deserialize, Serialize};
 
@@ -59,8 +59,9 @@ impl State {
     #[must_use]
     pub fn describe_awaited_replicas(&self, alloc: &Alloc) -> Option<String> {
         let (index, node) = *self.awaited_replicas(alloc).first()?;
-        let job = alloc.job.to_string();
-        let [own, other] = [alloc.index, index].map(|index| alloc_name(&job, &alloc.group, index));
+        let JobKey { namespace, name } = &*alloc.job;
+        let [own, other] =
+            [alloc.index, index].map(|index| JobKey::new(namespace, alloc_name(name, &alloc.group, index)));
         Some(format!(
             "{own} keeps running, because it has data and its replica {other} on {} is not healthy",
             self.node_name(node)

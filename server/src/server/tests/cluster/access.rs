@@ -42,7 +42,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
     (
         Viewer,
         IN_NAMESPACE,
-        "GetIngress GET/ingress GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
+        "ListRegistries GET/registries GetIngress GET/ingress GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
         GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history GetRebalance GET/rebalance GET/usage",
     ),
     (Deployer, IN_NAMESPACE, "Rebalance POST/rebalance"),
@@ -67,6 +67,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         POST/jobs/_/deployment/pause POST/jobs/_/deployment/resume POST/jobs/_/deployment/fail \
         RetryCertificates POST/jobs/_/certificates/retry StartRun POST/jobs/_/runs GET/ui/jobs/_/_/edit POST/ui/plan",
     ),
+    (Deployer, NAMESPACE, "LoginRegistry LogoutRegistry POST/registries/_ DELETE/registries/_"),
     (Deployer, NAMESPACE, "SetSecret SetSecrets RemoveSecret POST/secrets POST/secrets/_ DELETE/secrets/_"),
     (
         Operator,
@@ -91,7 +92,8 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         POST/members/_/revoke POST/members/_/reinstate POST/settings GET/tokens POST/tokens POST/tokens/_/revoke \
         RotateToken POST/tokens/_/rotate ListAudit ListJoinTokens CreateJoinToken RevokeJoinToken \
         GET/audit GET/join-tokens POST/join-tokens POST/join-tokens/_/revoke GetSecret \
-        POST/secrets/_/reveal GET/ui/cluster/audit GET/ui/cluster/tokens",
+        POST/secrets/_/reveal GET/ui/cluster/audit GET/ui/cluster/tokens SetBucket RemoveBucket RestoreFromBucket \
+        POST/snapshots/bucket DELETE/snapshots/bucket POST/snapshots/restore ReplaceNode POST/nodes/_/replace",
     ),
 ];
 
@@ -130,7 +132,7 @@ fn sample(method: &str, field: &str) -> Option<Value> {
         (_, "name" | "id" | "job" | "target" | "subject" | "node") => json!("web"),
         (_, "signal") => json!("HUP"),
         (_, "job_file") => json!("name: web\nnamespace: shop\ncommand: /bin/true"),
-        (_, "file" | "token") => json!(""),
+        (_, "file" | "token" | "username" | "password" | "url" | "key_id" | "secret_key") => json!(""),
         (_, "role") => json!("viewer"),
         (_, "settings") => json!({}),
         (_, "entries") => json!([]),
