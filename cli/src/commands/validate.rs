@@ -90,7 +90,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     files::print_notes(&checked, Stderr::new(global));
     let jobs = checked.iter().filter_map(|file| file.result.as_ref().ok()).flatten();
-    jobs.flat_map(fence_warnings).for_each(|warning| Stderr::new(global).notice(&warning));
+    jobs.flat_map(|job| fence_warnings(job).chain(jobspec::validate::warnings(job)))
+        .for_each(|warning| Stderr::new(global).notice(&warning));
     files::combined_error(&checked).map_or(Ok(Exit::SUCCESS), |error| Err(error.into()))
 }
 

@@ -1,7 +1,9 @@
 //! Converts the `ports` of a service.
 
 use std::net::{AddrParseError, IpAddr};
+use std::ops::RangeInclusive;
 
+use jobspec::jobfile::PortMapping;
 use jobspec::validate::PORTS_PER_GROUP;
 use proto::model::Protocol;
 
@@ -73,17 +75,11 @@ fn parse_short(project: &mut Project<'_>, node: &Node) -> Option<PortEntry> {
     let text = project.text(node, "ports")?.trim();
     let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, "tcp"));
     let protocol = self::protocol(project, node, protocol)?;
-    let (before, target) =
-        rest.rsplit_once(':').map_or((None, rest), |(before, target)| (Some(before), target));
-    let (address, host) =
-        before.map(|before| before.rsplit_once(':').unwrap_or(("", before))).unwrap_or_default();
-    let address = address.trim_start_matches('[').trim_end_matches(']');
-    let parse = || {
-        let host = if matches!(host, "" | "0") { None } else { Some(range(host)?) };
-        let (target, address) = (range(target)?, parse_host_ip(address).ok()?);
-        Some(PortEntry { name: None, target, host, address, protocol })
+    let Some(PortMapping { address, host, container }) = PortMapping::parse(rest) else {
+        return project.expected(node, "ports", SHORT_SYNTAX, "");
     };
-    parse().or_else(|| project.expected(node, "ports", SHORT_SYNTAX, ""))
+    let host = host.map(RangeInclusive::into_inner);
+    Some(PortEntry { name: None, target: container.into_inner(), host, address, protocol })
 }
 
 fn parse_long(project: &mut Project<'_>, node: &Node) -> Option<PortEntry> {
@@ -124,10 +120,7 @@ fn protocol(project: &mut Project<'_>, node: &Node, text: &str) -> Option<Protoc
 
 /// Returns the first and the last port of `80` or `8000-8010`.
 fn range(text: &str) -> Option<(u16, u16)> {
-    let port = |text: &str| text.trim().parse::<u16>().ok().filter(|port| *port > 0);
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (port(first)?, port(last)?);
-    (first <= last).then_some((first, last))
+    PortMapping::parse_range(text).map(RangeInclusive::into_inner)
 }
 
 /// Parses a host IP address. `0.0.0.0` is kept, because unlike an empty address it excludes IPv6.

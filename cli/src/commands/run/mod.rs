@@ -118,6 +118,11 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         None => OnExisting::Update,
     };
     loaded.jobs.iter().for_each(|job| warn_unchecked_tasks(job, Stderr::new(global)));
+    loaded
+        .jobs
+        .iter()
+        .flat_map(jobspec::validate::warnings)
+        .for_each(|text| Stderr::new(global).notice(&text));
     with_servers(global, async |servers| {
         let stderr = Stderr::new(global);
         let mut progress = Progress::new(global);

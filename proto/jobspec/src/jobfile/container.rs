@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use proto::model::{Auth, Container, Healthcheck, Logging, Network, Pull};
 
-use super::emit::YamlWriter;
+use super::emit::{YamlWriter, in_flow};
 use super::keys::Shape::{Name, Section, Text};
 use super::keys::{Level, keys, keywords};
 use super::syntax::{Syntax, boolean, duration, integer, keyword, section, size, strings, text, text_map};
 use super::table::{self, Table, is_unset};
 use super::{isolation, networks};
 use crate::validate::RETRIES;
-use crate::yaml::{Node, Reader, Value, describe_node};
+use crate::yaml::{Node, Reader, Value};
 
 keys!(DOCKER_KEYS: Level::Docker => Container {
     network: keyword(&Network::WORDS),
@@ -180,8 +180,8 @@ fn decode_healthcheck(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option
         Value::Text { text, .. } if text == "none" => {
             Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() })
         }
-        Value::Text { .. } => {
-            let hint = format!("write `healthcheck: {{test: {}}}`", describe_node(node).trim_matches('`'));
+        Value::Text { text, .. } => {
+            let hint = format!("write `healthcheck: {{test: {}}}`", in_flow(text));
             reader.expected(node, key, "a mapping or `none`", &hint)
         }
         _ => Some(HEALTHCHECK_KEYS.decode_node(reader, node, key, Healthcheck::default())),

@@ -2,13 +2,13 @@
 
 use proto::model::{After, Condition, Dependency};
 
-use super::emit::YamlWriter;
+use super::emit::{YamlWriter, in_flow};
 use super::keys::Shape::{Name, Section};
 use super::keys::{Level, keys};
 use super::syntax::{Syntax, keyword, name};
 use super::table::{Table, list, one_or_many};
 use crate::validate::DEPENDS_HINT;
-use crate::yaml::{Node, Reader, Value, describe_node, did_you_mean, one_of, quote};
+use crate::yaml::{Node, Reader, Value, describe_node, did_you_mean, one_of};
 
 keys!(DEPENDENCY_KEYS: Level::Dependency => Dependency {
     group: name().optional(), "The group to wait for (default: all groups of `job`)";
@@ -33,14 +33,24 @@ pub(super) fn depends_on() -> Syntax<Vec<Dependency>> {
     })
 }
 
+/// Writes one dependency of a Compose file as a job file has it.
+fn from_compose(service: &Node, settings: &Node) -> String {
+    let condition = match settings.entry("condition").and_then(|(_, value)| value.as_text()) {
+        Some("service_healthy" | "healthy") => "healthy",
+        Some("service_completed_successfully" | "completed") => "completed",
+        _ => "started",
+    };
+    format!("{{group: {}, condition: {condition}}}", in_flow(service.as_text().unwrap_or_default()))
+}
+
 fn dependencies(reader: &mut Reader<'_>, node: &Node) -> Vec<Dependency> {
     match &node.value {
         Value::Map(pairs) if pairs.is_empty() => Vec::new(),
         // The form of docker-compose: `{db: {condition: service_healthy}}`.
         Value::Map(pairs) if pairs.iter().all(|(_, value)| value.is_map()) => {
-            let first = quote(pairs.first().and_then(|(key, _)| key.as_text()).unwrap_or("db"));
-            let hint =
-                format!("write `depends_on: [{{group: {}, condition: healthy}}]`", first.trim_matches('`'));
+            let rewritten: Vec<String> =
+                pairs.iter().take(20).map(|(key, value)| from_compose(key, value)).collect();
+            let hint = format!("write `depends_on: [{}]`", rewritten.join(", "));
             reader.error(node.at, "`depends_on` is a mapping of names, expected a list", hint);
             Vec::new()
         }

@@ -252,6 +252,18 @@ fn quoted(text: &str) -> String {
     quoted
 }
 
+/// Returns a user's text as a hint must write it between brackets or braces, where a comma would split it.
+pub(super) fn in_flow(text: &str) -> String {
+    const MAX_BYTES: usize = 200;
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./=".contains(&byte);
+    match text {
+        _ if text.len() > MAX_BYTES || text.contains(|letter: char| letter.is_control()) => "...".to_owned(),
+        "" | "-" | "null" => format!("'{text}'"),
+        _ if text.bytes().all(is_plain) => text.to_owned(),
+        _ => format!("'{}'", text.replace('\'', "''")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

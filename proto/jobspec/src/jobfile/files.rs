@@ -7,13 +7,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use proto::model::{Mount, NodeEnvFile, SecretRef, TaskFile, Volume, VolumeSource};
 
-use super::emit::YamlWriter;
+use super::emit::{YamlWriter, in_flow};
 use super::keys::Shape::{Bool, Mode, Name, Section, Text};
 use super::keys::{Level, keys};
 use super::scope::{EnvScope, Scope};
 use super::syntax::{Syntax, boolean, custom_sections, name, sections, string, strings, text, text_map};
 use super::table::{Table, by_name, check_len, list};
-use super::{paths, variables};
+use super::{paths, short_forms, variables};
 use crate::envfile;
 use crate::validate::{EMBEDDED_FILE_BYTES, ENV_FILES_PER_TASK, rules};
 use crate::yaml::{Node, Reader, Value, describe_node, pairs, quote};
@@ -74,10 +74,14 @@ const SECRETS_HINT: &str = "write `secrets: [{name: db-password, env: DB_PASSWOR
 
 pub(super) fn volumes() -> Syntax<BTreeMap<String, Volume>> {
     Syntax::new(
-        Section(Level::Volume).map(),
+        Section(Level::Volume).map().or(Text.list()),
         |reader, node, key| {
-            let hint = "write `volumes: {data: {host: pgdata}}` or `volumes: {data: {path: /srv/data}}`";
-            let entries = pairs(reader, node, key, hint);
+            // A list also mounts its volumes, so the group decodes it after its tasks.
+            if short_forms::is_list(node) {
+                return Some(BTreeMap::new());
+            }
+            let entry = node.as_text().filter(|text| text.contains(":/")).unwrap_or("NAME:PATH");
+            let entries = pairs(reader, node, key, &format!("write `volumes: [{}]`", in_flow(entry)));
             Some(by_name(reader, entries, "volume", |reader, node, name| Some(volume(reader, node, name))))
         },
         |out, key, volumes| {
@@ -90,8 +94,14 @@ pub(super) fn volumes() -> Syntax<BTreeMap<String, Volume>> {
 fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
     // Stands in for a source that could not be decoded.
     let placeholder = VolumeSource::Host("unknown".to_owned());
-    if let Value::Text { .. } = &node.value {
-        let hint = format!("write `{name}: {{path: /srv/data}}`, or `{name}: {{host: NAME}}`");
+    if let Value::Text { text, .. } = &node.value {
+        let hint = match text.starts_with('/') {
+            true => format!(
+                "for a directory of the node, write `{name}: {{path: {}}}`; `mounts` sets the path in the task",
+                in_flow(text)
+            ),
+            false => format!("write `{name}: {{host: {0}}}`, or `{name}: {{docker: {0}}}`", in_flow(text)),
+        };
         let message = format!("volume `{name}` is {}, expected a mapping", describe_node(node));
         reader.error(node.at, message, hint);
         return Volume::new(placeholder);

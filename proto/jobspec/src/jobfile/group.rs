@@ -11,7 +11,9 @@ use super::keys::{Level, Shape, keys, keywords};
 use super::scope::Scope;
 use super::syntax::{Syntax, boolean, duration, integer, keyword};
 use super::table::{Table, strings};
-use super::{depends, files, networks, placement, ports, restart, routes, services, task, update};
+use super::{
+    depends, files, networks, placement, ports, restart, routes, services, short_forms, task, update,
+};
 use crate::validate::{COUNT, TASKS_HINT, TASKS_PER_GROUP};
 use crate::yaml::{Node, Reader, pairs};
 
@@ -20,7 +22,7 @@ keys!(GROUP_KEYS: Level::Group => Group {
     type(manual): types(), "Overrides the job's `type` for this group";
     tasks(manual): Section(Level::Task).map(),
         "Tasks by name; all tasks of an allocation run on the same node";
-    ports: Syntax::custom(Section(Level::Port).map(), ports::ports, ports::render_ports),
+    ports: Syntax::custom(Section(Level::Port).map().or(Text.list()), ports::ports, ports::render_ports),
         "Ports on the node by name: `{}` for a dynamic port, `{static: 8080}` for a fixed one";
     routes: routes::routes(), "The domain names and paths under which the ingress nodes serve the group";
     restart(manual): Section(Level::Restart), "How the agent restarts a task that exits";
@@ -110,6 +112,9 @@ pub(super) fn group(
         }
         Tasks::Named => named_tasks(reader, table, &scope, default.restart),
     };
+    if let Some(node) = table.get("volumes") {
+        short_forms::add_volumes(reader, node, &job.key.name, &mut group);
+    }
     if let Some(node) = table.get("disconnect") {
         group = disconnect(reader, node, job, group);
     }

@@ -27,6 +27,7 @@ mod runs;
 mod schema;
 mod scope;
 mod services;
+mod short_forms;
 mod signal;
 mod syntax;
 mod table;
@@ -46,6 +47,7 @@ use emit::YamlWriter;
 pub use file::{parse_var_file, read};
 use proto::model::Job;
 pub use schema::schema;
+pub use short_forms::PortMapping;
 
 use crate::yaml::{Diagnostics, Inputs};
 

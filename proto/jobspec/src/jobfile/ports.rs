@@ -8,6 +8,7 @@ use proto::model::{Port, Protocol};
 use super::emit::YamlWriter;
 use super::keys::Shape::Text;
 use super::keys::{Level, keys};
+use super::short_forms;
 use super::syntax::{Syntax, integer, keyword};
 use super::table::by_name;
 use crate::validate::{PORT_NUMBER, PORTS_PER_GROUP};
@@ -25,6 +26,9 @@ keys!(PORT_KEYS: Level::Port => Port {
 
 /// Decodes `ports`. An invalid port keeps its name, so that references to it cause no follow-up errors.
 pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Port> {
+    if short_forms::is_list(node) {
+        return short_forms::ports(reader, node);
+    }
     let hint = "write `ports: {http: {static: 8080}}`, or `ports: {http: {}}` for a dynamic port";
     let entries = pairs(reader, node, "ports", hint);
     if !reader.check_count(node.at, "ports in a group", entries.len(), PORTS_PER_GROUP, "") {
@@ -35,8 +39,12 @@ pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Po
 
 fn port(reader: &mut Reader<'_>, node: &Node, name: &str) -> Port {
     if let Value::Text { text, .. } = &node.value {
-        let number = if text.parse::<u16>().is_ok() { text } else { "8080" };
-        let hint = format!("write `{name}: {{static: {number}}}`, or `{name}: {{}}` for a dynamic port");
+        let port = match short_forms::parse_ports(text).as_deref() {
+            Some([port]) if text.contains(':') => *port,
+            Some([port]) => Port { number: port.to, to: None, ..*port },
+            _ => Port { number: Some(8080), ..Port::DYNAMIC },
+        };
+        let hint = format!("write `{name}: {}`, or `{name}: {{}}` for a dynamic port", render_port(&port));
         reader.error(node.at, format!("port `{name}` is {}, expected a mapping", describe_node(node)), hint);
         return Port::DYNAMIC;
     }
@@ -55,9 +63,11 @@ fn address(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<IpAddr> {
 
 /// Writes each port on one line.
 pub(super) fn render_ports(out: &mut YamlWriter, key: &str, ports: &BTreeMap<String, Port>) {
-    out.map_of(key, ports, |out, name, port| {
-        let mut keys = YamlWriter::brief();
-        PORT_KEYS.print(&mut keys, port, &Port::DYNAMIC);
-        out.yaml(name, &format!("{{{}}}", keys.finish().trim_end().replace('\n', ", ")));
-    });
+    out.map_of(key, ports, |out, name, port| out.yaml(name, &render_port(port)));
+}
+
+fn render_port(port: &Port) -> String {
+    let mut keys = YamlWriter::brief();
+    PORT_KEYS.print(&mut keys, port, &Port::DYNAMIC);
+    format!("{{{}}}", keys.finish().trim_end().replace('\n', ", "))
 }

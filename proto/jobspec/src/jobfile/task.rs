@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::model::{Lifecycle, LogPolicy, Program, Task};
 
-use super::emit::YamlWriter;
+use super::emit::{YamlWriter, in_flow};
 use super::keys::Shape::{Bool, Name, Section, Text};
 use super::keys::{Level, keys, keywords};
 use super::scope::{EnvScope, Scope};
@@ -190,9 +190,9 @@ fn command(reader: &mut Reader<'_>, table: &Table<'_>) -> String {
         let message = format!("`command` is {}, expected the name of one program", quote(text));
         // Stop the suggestion at the first quote, because quoted arguments may contain spaces.
         let simple = rest.split_whitespace().take_while(|word| !word.contains(['"', '\'']));
-        let mut args: Vec<&str> = simple.take(6).collect();
+        let mut args: Vec<String> = simple.take(6).map(in_flow).collect();
         if args.len() < rest.split_whitespace().count() {
-            args.push("...");
+            args.push("...".to_owned());
         }
         let hint = format!(
             "a string with spaces is not split: arguments go to `args`; write `command: {program}` and `args: [{}]`",
@@ -217,7 +217,7 @@ fn split_command(text: &str) -> Option<(&str, &str)> {
 fn args(reader: &mut Reader<'_>, node: &Node, scope: &Scope<'_>, known: &EnvScope<'_>) -> Vec<String> {
     let hint = match &node.value {
         Value::Text { text, .. } if text.split_whitespace().count() <= 1 => {
-            format!("write `args: [{}]`", quote(text).trim_matches('`'))
+            format!("write `args: [{}]`", in_flow(text))
         }
         Value::Text { .. } => "a string with spaces is not split: write `args: [first, second]`".to_owned(),
         _ => String::new(),

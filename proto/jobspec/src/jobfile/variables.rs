@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use super::emit::in_flow;
 use super::keys::Shape::{Bool, Text};
 use super::keys::{Level, keys};
 use super::table::Table;
@@ -72,7 +73,7 @@ fn declarations<'n>(reader: &mut Reader<'_>, node: &'n Node) -> BTreeMap<String,
 fn value(reader: &mut Reader<'_>, key: &Node, name: &str, node: &Node) -> Option<String> {
     let given = reader.inputs.variables.get(name).cloned();
     if let Value::Text { text, .. } = &node.value {
-        let hint = format!("write `{name}: {{default: {text}}}`");
+        let hint = format!("write `{name}: {{default: {}}}`", in_flow(text));
         reader.expected::<()>(node, name, "a mapping", &hint);
         return Some(text.clone());
     }

@@ -248,7 +248,20 @@ fn check_volumes(report: &mut Report, at: Path<'_>, group: &Group, is_colocated:
             VolumeSource::Of { .. } => check_owner(report, at, group, volume, is_colocated),
         }
         check_creation(report, at, volume);
+
+        // A process can reach a directory of the node under its own path.
+        let has_process = group.tasks.values().any(|task| task.container().is_none());
+        if !is_mounted(group, name) && !group.tasks.is_empty() && (volume.is_docker() || !has_process) {
+            let message = format!("no task mounts volume `{name}`, so nothing would be stored in it");
+            let hint =
+                format!("add `mounts: [{{volume: {name}, to: PATH}}]` to a task, or remove the volume");
+            report.add(at, message).hint(hint).at_key();
+        }
     }
+}
+
+pub(super) fn is_mounted(group: &Group, volume: &str) -> bool {
+    group.tasks.values().flat_map(|task| &task.mounts).any(|mount| mount.volume == volume)
 }
 
 /// Checks a volume of another job. It selects the group's node, so nothing else may.

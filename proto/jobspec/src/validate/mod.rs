@@ -21,6 +21,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 pub(crate) mod update;
+mod warnings;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -32,6 +33,7 @@ use proto::wire::job::stored_size;
 use report::{Path, Report};
 pub use report::{Step, Violation};
 pub use runs::PARAMETER_BYTES;
+pub use warnings::warnings;
 
 use crate::yaml::{ERRORS_PER_FILE, quote};
 

@@ -36,6 +36,7 @@ pub(super) fn with_docker_settings(mut job: Job, bits: u8, text: &str) -> Job {
     for group in job.groups.values_mut() {
         group.rerun = group.kind == JobType::Batch && bit(0);
         for volume in group.volumes.values_mut() {
+            volume.multi_writer = bit(2);
             volume.create = bit(1) && matches!(volume.source, VolumeSource::Path(_));
         }
         for task in group.tasks.values_mut() {
@@ -65,6 +66,7 @@ pub(super) fn with_docker_settings(mut job: Job, bits: u8, text: &str) -> Job {
             group.volumes.insert("docker-named-volume".into(), Volume { shared: true, ..volume });
         }
     }
+    super::mount_all_volumes(&mut job);
     let colocated = Job { colocate: bit(7), ..job.clone() };
     if crate::validate::validate(&colocated).is_ok() { colocated } else { job }
 }

@@ -549,8 +549,25 @@ pub(crate) fn job() -> impl Strategy<Value = Job> {
                 Volume::new(VolumeSource::Of { owner: "db.0".into(), volume, restore }),
             );
         }
+        mount_all_volumes(&mut job);
         job
     })
+}
+
+/// Mounts the volumes that no task has yet in the first container.
+fn mount_all_volumes(job: &mut Job) {
+    for group in job.groups.values_mut() {
+        for name in group.volumes.keys() {
+            let is_mounted =
+                group.tasks.values().flat_map(|task| &task.mounts).any(|mount| mount.volume == *name);
+            if !is_mounted
+                && let Some(task) = group.tasks.values_mut().find(|task| task.container().is_some())
+            {
+                let to = format!("/otherwise-unused/{name}");
+                task.mounts.push(Mount { volume: name.clone(), to, read_only: true, options: Vec::new() });
+            }
+        }
+    }
 }
 
 fn job_without_runs() -> impl Strategy<Value = Job> {

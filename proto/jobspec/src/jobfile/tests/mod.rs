@@ -5,6 +5,7 @@ mod containers;
 mod errors;
 mod examples;
 mod forms;
+mod hints;
 mod hostile;
 mod ignored;
 mod inputs;
