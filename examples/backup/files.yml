@@ -12,7 +12,8 @@ args:
     restic unlock
     # Each container has another host name, and restic applies the retention to each host separately.
     restic backup --host wiki /data
-    restic forget --keep-daily 7 --keep-weekly 5 --keep-monthly 12 --prune
+    # `--keep-daily` would let a second backup, even of empty data, remove the first one of its day.
+    restic forget --keep-within 14d --keep-weekly 5 --keep-monthly 12 --prune
 env: {RESTIC_REPOSITORY: "s3:https://s3.example.com/backups/wiki"}
 resources: {memory: 512MiB}
 secrets:

@@ -1,6 +1,17 @@
-# Loads the last dump of postgres.yml into a new data directory. It runs only after `minijob volume restore db NODE`.
-name: db-restore
+# Loads a dump of postgres.yml into a new data directory: minijob volume restore db --from postgres-restore.yml
+# The first job lists the backups, and the second one fills the empty volume. Set your bucket in both.
+name: db-list-backups
 type: batch
+image: restic/restic:0.18.0
+entrypoint: [restic, snapshots, --no-lock]
+env: {RESTIC_REPOSITORY: "s3:https://s3.example.com/backups/db"}
+secrets:
+  - {name: restic-password, env: RESTIC_PASSWORD}
+  - {name: s3-key-id, env: AWS_ACCESS_KEY_ID}
+  - {name: s3-key, env: AWS_SECRET_ACCESS_KEY}
+---
+name: db-restore
+parameters: {backup: {required: true}}
 volumes: {data: {of: db, restore: true}}
 tasks:
   download:
@@ -9,7 +20,7 @@ tasks:
     entrypoint: [/bin/sh, -ec]
     args:
       - |
-        restic dump latest shop.sql >"$MINIJOB_ALLOC_DIR/shop.sql"
+        restic dump "$MINIJOB_PARAM_BACKUP" shop.sql >"$MINIJOB_ALLOC_DIR/shop.sql"
     env: {RESTIC_REPOSITORY: "s3:https://s3.example.com/backups/db"}
     resources: {memory: 512MiB}
     secrets:
@@ -23,7 +34,6 @@ tasks:
     entrypoint: [/bin/sh, -ec]
     args:
       - |
-        find "$PGDATA" -mindepth 1 -maxdepth 1 -exec rm -r {} +
         echo "$PGPASSWORD" >/tmp/password
         initdb --username postgres --pwfile /tmp/password
         echo "host all all all scram-sha-256" >>"$PGDATA/pg_hba.conf"

@@ -19,7 +19,8 @@ tasks:
         restic cat config >/dev/null || restic init
         restic unlock
         restic backup --host db --stdin --stdin-filename shop.sql <"$MINIJOB_ALLOC_DIR/shop.sql"
-        restic forget --keep-daily 7 --keep-weekly 5 --keep-monthly 12 --prune
+        # `--keep-daily` would let a second backup, even of empty data, remove the first one of its day.
+        restic forget --keep-within 14d --keep-weekly 5 --keep-monthly 12 --prune
     env: {RESTIC_REPOSITORY: "s3:https://s3.example.com/backups/db"}
     resources: {memory: 512MiB}
     secrets:

@@ -396,6 +396,15 @@ fn remaining_commands(history: &mut History) {
     let step = Box::new(server_core::state::volumes::Step::Finish(Default::default()));
     history.apply_internal(Kind::TransferVolumes { key: key.clone(), id: 1, step });
     history.apply_internal(Kind::RemoveVolume { name: "data".into(), node });
+    let ids = [("data".into(), proto::model::DataId { mark: Some(7), file_system: Some(0xef53) })].into();
+    history.apply_internal(Kind::AcceptData { key: key.clone(), node, ids });
+    history.apply_internal(Kind::ReplaceNode { old: node, new: node });
+    let url = "https://s3.example.com/backups".to_owned();
+    history.apply_internal(Kind::PutLogin {
+        id: server_core::state::logins::LoginId::Bucket(url.clone()),
+        login: None,
+    });
+    history.apply_internal(Kind::ReportUpload { url, failure: Some("access denied".into()) });
     let generation = history.state.nodes.get(&node).expect("node").generation;
     let (kind, state) = (MonitoredKind::Disk, MonitoredState::Down);
     let disk = MonitoredResource::new(kind, "/".into(), state, "it is full".into(), since);

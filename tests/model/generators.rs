@@ -255,7 +255,12 @@ impl GroupParams {
         let mut group = Group::new(kind, BTreeMap::from([(group_name(at), task)]));
         group.placement = self.placement.clone();
         (group.migrate, group.update) = (self.migrate, self.update);
-        let volume = || ("data".to_owned(), Volume::new(VolumeSource::Path("/srv".to_owned())));
+        let volume = || {
+            (
+                "data".to_owned(),
+                Volume { multi_writer: true, ..Volume::new(VolumeSource::Path("/srv".to_owned())) },
+            )
+        };
         group.volumes.extend(self.has_data.then(volume));
         if kind.is_per_node() {
             let Placement { constraints, node, .. } = self.placement.clone();

@@ -170,7 +170,7 @@ impl Shape {
             lines.push("distinct: node".into());
         }
         if layout == Layout::Volume {
-            lines.push("volumes: {data: {host: data}}".into());
+            lines.push("volumes: {data: {host: data, multi_writer: true}}".into());
             task.push("mounts: [{volume: data, to: /data}]".into());
         }
         if self.stops_slowly {

@@ -29,4 +29,5 @@ mod runner;
 mod script;
 mod servers;
 mod shrink;
+mod volumes;
 mod world;

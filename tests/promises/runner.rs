@@ -9,11 +9,11 @@ use crate::shrink::shrink;
 use crate::{generate, world};
 
 /// The number of seeds unless `MJ_PROMISES_SEEDS` sets it.
-const SEEDS: u64 = 200;
+pub const SEEDS: u64 = 200;
 /// The most kinds of violations that are shrunk and printed.
 const REPORTS: usize = 20;
 
-fn env_number(name: &str) -> Option<u64> {
+pub fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 

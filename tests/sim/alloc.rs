@@ -408,6 +408,7 @@ impl Sim {
             client_core::ports::choose(&record.spec.group.ports, BTreeMap::new(), record.id.0, |_| true);
         let status = AllocStatus {
             ports: ports.unwrap_or_default(),
+            data: record.spec.data.clone(),
             ..AllocStatus::new(record.id, 0, record.state, tasks)
         };
         if alloc.reported.as_ref().is_none_or(|before| differs(before, &status)) {

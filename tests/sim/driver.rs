@@ -79,7 +79,10 @@ impl Sim {
             }
             let record = self.machines[at].disk.records.get(&attempt.alloc);
             let task = record.map(|record| record.spec.group.tasks[&attempt.task].clone());
-            if let Some(job_fault) = task.and_then(|task| self.fails_to_start(at, &task)) {
+            let failure = task.and_then(|task| self.fails_to_start(at, &task));
+            if let Some(job_fault) =
+                failure.or_else(|| self.open_volume(at, &attempt).is_err().then_some(false))
+            {
                 self.queue.at(after, Event::Driver(agent, DriverEvent::Failed { attempt, job_fault }));
                 return;
             }

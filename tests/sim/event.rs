@@ -62,6 +62,8 @@ pub enum Event {
     Render { job: String, changed: bool },
     /// The wall clocks of all servers are set to this many milliseconds ahead of the true time.
     SetClocks(i64),
+    /// The user or the leader works on the volumes.
+    UseVolumes,
     /// A random fault is injected.
     Fault,
     /// Fault injection ends.

@@ -64,6 +64,7 @@ pub enum Bug {
     AllowsOverlap,
     /// Every schedule behaves as with `overlap: replace`.
     ReplacesRuns,
+    Volumes(tests::volumes::Bug),
 }
 
 impl Bug {

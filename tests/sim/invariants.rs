@@ -1,5 +1,8 @@
 //! Runs the invariant checks after every command. Each invariant has its own module.
 
+use std::collections::BTreeSet;
+
+use proto::ids::RequestId;
 use server_core::state::{Applied, Command, State};
 
 use crate::capacity::Capacity;
@@ -37,6 +40,8 @@ pub struct Invariants {
     pub stop_first: StopFirst,
     pub rollout_coverage: RolloutCoverage,
     pub runs: RunChecks,
+    requests: BTreeSet<RequestId>,
+    pub storage: tests::volumes::Storage,
 }
 
 /// An applied command, with the states before and after it.
@@ -71,6 +76,15 @@ impl Invariants {
         self.rollout_coverage.step(&step);
         crate::clock_steps::check(&step)?;
         self.health_and_alerts.step(&step)?;
+
+        // A retried request changes nothing, but has the outcome of its first attempt.
+        if self.requests.insert(command.request) || command.request == RequestId(0) {
+            self.storage.promises.applied(&command.kind, &applied.outcome, after);
+        }
+        if let Some((invariant, message)) = self.storage.promises.violation.take() {
+            return Err(Violation { invariant, message });
+        }
+
         let found = after.check();
         match found.first() {
             None => Ok(()),

@@ -52,3 +52,4 @@ mod sim;
 mod stop_first;
 mod trace;
 mod uniqueness;
+mod volumes;

@@ -7,6 +7,7 @@ use crate::injected_bugs::Bug;
 use crate::invariants::Invariants;
 use crate::run_clients::FIRST_SEED_WITH_RUNS;
 use crate::sim::{Sim, Violation};
+use crate::volumes::FIRST_SEED_WITH_VOLUMES;
 
 /// The number of trace lines to print for a failed seed.
 const TRACE_TAIL_LINES: usize = 50;
@@ -50,6 +51,19 @@ fn invariants_hold_for_every_seed() {
 fn invariants_hold_with_runs_and_clock_steps() {
     if env_number("MJ_SIM_SEED").is_none() {
         check_seeds(FIRST_SEED_WITH_RUNS, SEEDS_WITH_RUNS);
+    }
+}
+
+#[test]
+fn invariants_hold_with_volumes() {
+    if env_number("MJ_SIM_SEED").is_none() {
+        let checked = check_seeds(FIRST_SEED_WITH_VOLUMES, SEEDS);
+        for operation in ["move", "restore", "release"] {
+            assert!(
+                checked.iter().any(|run| run.storage.promises.reached.contains(operation)),
+                "no {operation}"
+            );
+        }
     }
 }
 
@@ -171,6 +185,16 @@ fn every_injected_bug_is_detected_by_its_invariant() {
 #[test]
 fn every_injected_bug_in_runs_is_detected_by_its_invariant() {
     check_detection(FIRST_SEED_WITH_RUNS, INJECTED_RUN_BUGS);
+}
+
+#[test]
+fn every_injected_bug_in_volumes_is_detected_by_its_invariant() {
+    use tests::volumes::{self, LAST_COPY, NEWEST_DATA};
+    let bugs = [
+        (Bug::Volumes(volumes::Bug::StartsWithoutVerifying), NEWEST_DATA, 0),
+        (Bug::Volumes(volumes::Bug::RemovesWithoutWarning), LAST_COPY, 0),
+    ];
+    check_detection(FIRST_SEED_WITH_VOLUMES, &bugs);
 }
 
 fn check_detection(first: u64, bugs: &[(Bug, &str, u64)]) {

@@ -17,6 +17,7 @@ use crate::network::Conn;
 use crate::run_clients::FIRST_SEED_WITH_RUNS;
 use crate::servers::Server;
 use crate::trace::Trace;
+use crate::volumes::FIRST_SEED_WITH_VOLUMES;
 
 /// The wall-clock time at the start of a run, in Unix milliseconds.
 pub const START_TIME: u64 = 1_700_000_000_000;
@@ -115,6 +116,9 @@ impl Sim {
             violation: None,
         };
         sim.invariants.health_and_alerts.alerter.bug = bug;
+        if let Bug::Volumes(bug) = bug {
+            sim.invariants.storage.bug = Some(bug);
+        }
         sim.build();
         sim
     }
@@ -133,10 +137,14 @@ impl Sim {
         for _ in 0..self.rng.faults.below(3) {
             self.queue.at(self.rng.faults.within(6000, FAULT_PERIOD), Event::Join);
         }
-        self.schedule_requests();
-        self.schedule_rollout_inputs();
-        if self.seed >= FIRST_SEED_WITH_RUNS {
-            self.schedule_runs();
+        if self.seed >= FIRST_SEED_WITH_VOLUMES {
+            self.schedule_volumes();
+        } else {
+            self.schedule_requests();
+            self.schedule_rollout_inputs();
+            if self.seed >= FIRST_SEED_WITH_RUNS {
+                self.schedule_runs();
+            }
         }
         self.queue.at(100, Event::Elect);
         self.queue.at(5000, Event::Fault);
@@ -189,6 +197,7 @@ impl Sim {
             Event::FailChecks(machine) => self.fail_checks(machine),
             Event::Render { job, changed } => self.render(&job, changed),
             Event::SetClocks(error_ms) => self.set_clocks(error_ms),
+            Event::UseVolumes => self.use_volumes(),
             Event::Fault => self.fault(),
             Event::EndFaults => self.end_faults(),
             Event::CheckConverged => self.check_converged(),

@@ -120,8 +120,12 @@ fn every_yaml_snippet_in_docs_is_a_valid_job() {
             let variables =
                 [("replicas", "3"), ("env", "prod"), ("host", "example.com"), ("image", "shop:1")];
             let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-            let given =
-                Inputs { base: Some(Path::new("/srv/shop")), variables: &variables, files: Some(&AnyFile) };
+            let given = Inputs {
+                base: Some(Path::new("/srv/shop")),
+                variables: &variables,
+                files: Some(&AnyFile),
+                namespace: None,
+            };
             let is_compose = ["docker-compose.md", "docker-swarm.md", "one-off-tasks.md"]
                 .iter()
                 .any(|it| document.path.ends_with(it));

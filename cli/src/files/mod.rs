@@ -249,7 +249,12 @@ fn check_one(path: &Path, context: ReadContext<'_>) -> CheckedFile {
         Err(reason) => return CheckedFile::unreadable(name, reason),
     };
     let base = base_dir(path);
-    let given = Inputs { base: base.as_deref(), variables: context.values, files: Some(&Disk) };
+    let given = Inputs {
+        base: base.as_deref(),
+        variables: context.values,
+        files: Some(&Disk),
+        namespace: context.namespace,
+    };
     let read = |options: &import::Options| {
         let import::Imported { format, jobs, notes, project, consul, variables } =
             import::read(&name, &text, &given, options);

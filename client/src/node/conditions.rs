@@ -28,6 +28,10 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for reading the free space of a file system. A local one answers immediately.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a disk must be full before that is reported. The garbage collector may be about to delete the files of a
+/// finished run, and the report would make the servers stop the next one.
+const FULL_DISK_DELAY: Duration = Duration::from_secs(1);
+
 /// The paths to monitor, each with the tasks that cannot start without it.
 pub type Paths = BTreeMap<PathBuf, Option<BlockedStarts>>;
 
@@ -43,6 +47,8 @@ pub async fn monitor(
 ) -> Infallible {
     let mut probers: BTreeMap<PathBuf, DiskProber> = BTreeMap::new();
     let mut is_suspect = true;
+    // A disk that is full at the start of the agent is reported at once.
+    let mut was_full = true;
     loop {
         let paths = paths();
         probers.retain(|path, _| paths.contains_key(path));
@@ -52,6 +58,15 @@ pub async fn monitor(
             prober.must_write |= is_suspect;
         }
         let disks = join_all(probers.iter_mut().map(|(path, prober)| prober.probe(path, &disk_usage))).await;
+
+        let is_full = disks.iter().any(|disk| disk.needed_by.is_some() && disk.probe.is_full(false));
+        let has_become_full = is_full && !was_full;
+        was_full = is_full;
+        if has_become_full {
+            sleep(FULL_DISK_DELAY).await;
+            continue;
+        }
+
         let before = observations.watch().borrow().get(&MonitoredKind::Disk).cloned().unwrap_or_default();
         let now = proto::time::now();
         observations.put(MonitoredKind::Disk, disk_conditions(&disks, &before, now));

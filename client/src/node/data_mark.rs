@@ -66,6 +66,25 @@ pub fn examine(path: &Path) -> io::Result<DataState> {
     Ok(state)
 }
 
+/// Returns whether a directory has several files and subdirectories, as that of a database has. A running task may
+/// empty a spool directory, but it does not empty such a one.
+///
+/// # Errors
+/// Any I/O error.
+pub fn has_fixed_layout(path: &Path) -> io::Result<bool> {
+    const MIN_DIRECTORIES: usize = 2;
+    const MIN_FILES: usize = 5;
+    const MAX_ENTRIES: usize = 1000;
+
+    let dir = open(path)?;
+    let entries = fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?.take(MAX_ENTRIES);
+    let kinds: Vec<fs::FileType> = entries.flatten().filter_map(|entry| entry.file_type().ok()).collect();
+
+    let directories = kinds.iter().filter(|kind| kind.is_dir()).count();
+    let files = kinds.iter().filter(|kind| kind.is_file()).count();
+    Ok(directories >= MIN_DIRECTORIES && files >= MIN_FILES)
+}
+
 /// Gives a directory a mark unless it has one, and sets its flag. Changes nothing where that is not supported.
 /// Both are on the disk when this returns, because a mark that a power loss has undone would raise a false alarm.
 ///
@@ -74,7 +93,7 @@ pub fn examine(path: &Path) -> io::Result<DataState> {
 pub fn mark(path: &Path, mut flag: Option<DataFlag>) -> io::Result<DataState> {
     let found = examine(path)?;
     if found.content == DataContent::Empty && flag == Some(DataFlag::Filled) {
-        flag = None;
+        flag = found.flag;
     }
     let is_directory = matches!(found.content, DataContent::Empty | DataContent::Files);
     let is_current = found.id.mark.is_some() && found.flag == flag;

@@ -7,8 +7,10 @@ use tar::EntryType;
 use tokio_util::sync::CancellationToken;
 
 use super::archive::{Staged, export};
+use super::aside::Aside;
 use super::mirror::{Sender, digest, receive_tree};
 use super::tree::Root;
+use crate::node::data_mark;
 
 /// A directory with the volumes `a` and `b`, and the file `outside/secret`.
 struct Rig(tempfile::TempDir);
@@ -148,5 +150,26 @@ fn hostile_archives_change_nothing() {
         let error = rig.import(&archive.into_inner().unwrap()).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
         assert_eq!(rig.sh("ls -A b; ls outside"), "kept\nsecret\n");
+    }
+}
+
+#[test]
+fn data_that_is_set_aside_twice_comes_back_with_its_mark() {
+    let (rig, cancel) = (Rig::new(), &CancellationToken::new());
+    let path = rig.0.path().canonicalize().unwrap().join("a");
+    let marked = data_mark::mark(&path, None).unwrap();
+    rig.sh("cp -a a/. b");
+
+    let aside = Aside::beside(&path, "tag").unwrap();
+    for _ in 0..2 {
+        assert!(aside.take(&rig.root("a"), cancel).unwrap());
+        assert_eq!(rig.sh("touch a/restored; ls -A a"), "restored\n");
+        assert_eq!(data_mark::examine(&path).unwrap().id.mark, None);
+    }
+
+    for _ in 0..2 {
+        aside.put_back(|| Ok(rig.root("a")), cancel).unwrap();
+        assert_eq!(rig.sh("rsync -naHciO --delete a/ b; ls .minijob-old"), "");
+        assert_eq!(data_mark::examine(&path).unwrap(), marked);
     }
 }

@@ -43,7 +43,7 @@ pub enum DataContent {
 /// A fact about a copy that is stored beside its mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataFlag {
-    /// The volume had files when its last task exited, and no task has started on it since.
+    /// The volume must not be empty. It had files when its last task exited, or the layout of a database while that ran.
     Filled,
     /// The data was moved to another node. Servers that were restored from a snapshot may not know that.
     Superseded,

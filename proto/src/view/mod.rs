@@ -411,6 +411,9 @@ pub struct WriteResult {
     /// The image tags that have moved or could not be checked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub image_notes: Vec<ImageNote>,
+    /// For `run`: risks to the job's data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The result for one job of a job file.

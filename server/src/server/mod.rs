@@ -181,14 +181,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         LeaderContext { cluster, membership, leases, monitored, overrides, snapshots, alerts }
     };
     tasks.spawn(leader::run(leader, cluster.leadership(), stop.clone()));
-    spawn_background_tasks(
-        (&tasks, &stop),
-        &cluster,
-        &hub,
-        &membership,
-        certificates.clone(),
-        snapshots.clone(),
-    );
+    spawn_background_tasks((&tasks, &stop), &cluster, &hub, &membership, &certificates, &snapshots);
     let services = services(&hub, &membership, certificates.as_ref(), &cluster);
     let context = api::Context {
         cluster: cluster.clone(),
@@ -232,10 +225,10 @@ fn spawn_background_tasks(
     cluster: &Cluster,
     hub: &Hub,
     membership: &Membership,
-    certificates: Option<Certificates>,
-    snapshots: Option<ScheduledBackups>,
+    certificates: &Option<Certificates>,
+    snapshots: &Option<ScheduledBackups>,
 ) {
-    if let Some(snapshots) = snapshots {
+    if let Some(snapshots) = snapshots.clone() {
         tasks.spawn(stop.clone().run_until_cancelled_owned(scheduled::run(cluster.clone(), snapshots)));
     }
     tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
@@ -246,7 +239,7 @@ fn spawn_background_tasks(
     tasks.spawn(stop.clone().run_until_cancelled_owned(crate::volumes::run(cluster.clone(), hub.clone())));
     let limited = cluster.clone();
     tasks.spawn(stop.clone().run_until_cancelled_owned(async move { limited.limits().log_reached().await }));
-    if let Some(certificates) = certificates {
+    if let Some(certificates) = certificates.clone() {
         tasks.spawn(stop.clone().run_until_cancelled_owned(certificates.run(cluster.clone())));
     }
 }

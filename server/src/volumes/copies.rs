@@ -81,6 +81,23 @@ impl Agents {
     /// # Errors
     /// `refused` if one does, and `unavailable` if a node that uses a volume of the same name does not answer.
     pub async fn check_unshared(&self, node: NodeId, volumes: &[Volume]) -> Result<(), Error> {
+        self.check_unshared_with(node, volumes, |_| true).await
+    }
+
+    /// Like [`Self::check_unshared`], for the jobs on the selected nodes.
+    pub async fn check_unshared_with(
+        &self,
+        node: NodeId,
+        volumes: &[Volume],
+        is_selected: impl Fn(NodeId) -> bool,
+    ) -> Result<(), Error> {
+        let has_same_name = |used: &Volume| volumes.iter().any(|volume| volume.source.overlaps(&used.source));
+        let mut places = volumes_in_use(&self.cluster.snapshot(), has_same_name);
+        places.retain(|(other, _), _| is_selected(*other));
+        if places.is_empty() {
+            return Ok(());
+        }
+
         if self.examine(node, volumes).await?.iter().all(|(_, found)| found.content == DataContent::Missing) {
             return Ok(());
         }
@@ -89,8 +106,6 @@ impl Agents {
         let mut probe = self.start(node, volumes, Operation::Probe(number)).await?;
         probe.reply::<()>().await?;
 
-        let has_same_name = |used: &Volume| volumes.iter().any(|volume| volume.source.overlaps(&used.source));
-        let places = volumes_in_use(&self.cluster.snapshot(), has_same_name);
         let searches = places.iter().map(|((other, namespace), used)| async move {
             match self.in_namespace(namespace).look(*other, used, Operation::FindProbe(number)).await {
                 Ok(true) => Err(self.shared_error(node, volumes, *other)),

@@ -24,6 +24,7 @@ use server_core::state::{Kind, Outcome, State};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub struct Driver {
     pub agents: Agents,
     pub key: JobKey,

@@ -72,7 +72,7 @@ impl Driver {
     }
 
     /// Keeps servers that are restored from an earlier snapshot from starting the job on the old copy.
-    async fn supersede_source(&self) {
+    pub(super) async fn supersede_source(&self) {
         let Transfer { from, volumes, .. } = &self.transfer;
         if let Err(error) = self.agents.run(*from, volumes, Operation::Mark(Some(DataFlag::Superseded))).await
         {

@@ -8,7 +8,7 @@ use proto::ids::JobKey;
 use proto::model::{RunStatus, Volume};
 use proto::volumes::{Inspection, Operation};
 use server_core::state::State;
-use server_core::state::volumes::{Phase, Restore, Source, Step};
+use server_core::state::volumes::{Phase, Restore, Source, Step, Transfer};
 use tokio::time::{sleep, timeout};
 
 use super::{Agents, Driver, RETRY_INTERVAL};
@@ -128,23 +128,33 @@ impl Driver {
         }
 
         let ids = self.agents.mark(node, volumes).await?;
-        self.step(Step::Finish(ids)).await?;
-        if let Some(restore) = restore {
-            self.remove_empty_copies(restore);
-        }
-        Ok(())
+
+        // The end of the transfer cancels the caller, so the cleanup needs its own task.
+        let (finished, result) = tokio::sync::oneshot::channel();
+        let driver = self.clone();
+        tokio::spawn(async move {
+            let result = driver.step(Step::Finish(ids)).await;
+            finished.send(result.clone()).ok();
+            if result.is_ok() {
+                driver.clean_up().await;
+            }
+        });
+        result.await.map_err(|_| crate::errors::stopping())?
     }
 
-    fn remove_empty_copies(&self, restore: &Restore) {
-        let node = self.transfer.to;
+    async fn clean_up(&self) {
+        let Some(restore) = &self.transfer.restore else { return };
+        let Transfer { from, to, .. } = self.transfer;
         let state = self.agents.cluster.snapshot();
-        let mut empty: Vec<Volume> = restore.volumes.clone();
-        empty.retain(|volume| state.volumes.unbound(&restore.old_copy(volume), node).is_none());
 
-        let agents = self.agents.clone();
-        let remove = Operation::RemoveAside(restore.tag.clone());
+        let mut empty: Vec<Volume> = restore.volumes.clone();
+        empty.retain(|volume| state.volumes.unbound(&restore.old_copy(volume), to).is_none());
         // A failure leaves only empty directories.
-        tokio::spawn(async move { agents.run(node, &empty, remove).await.ok() });
+        self.agents.run(to, &empty, Operation::RemoveAside(restore.tag.clone())).await.ok();
+
+        if from != to && state.nodes.is_up(from) {
+            self.supersede_source().await;
+        }
     }
 
     async fn revert(&self, restore: &Restore) -> Result<(), Error> {

@@ -38,6 +38,35 @@ fn pull_uses_node_credentials_and_fails_fast_without_them() {
     assert_eq!(cluster.run(&["stop", "web"]).code, 0);
 }
 
+#[test]
+fn login_of_a_namespace_or_of_the_cluster_reaches_a_new_node() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let registry = Registry::start(docker, true);
+    docker.image("login:1", &json!({ "Cmd": ["sleep", "1001"] }));
+    let (image, _) = registry.push(docker, "login:1", "login:1");
+    docker.remove_image("login:1");
+
+    let mut cluster = Cluster::start(0);
+    let host = registry.addr().to_string();
+    for (flags, password) in [(&[][..], "open sesame\n"), (&["--namespace", "other"], "wrong")] {
+        let command = cluster.command(&[&["registry", "login", &host, "-u", "minijob"], flags].concat());
+        assert_eq!(support::command::run_with_stdin(command, password).code, 0);
+    }
+    cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
+    cluster.wait_for_nodes(1);
+
+    let job = format!("name: web\nimage: {image}\nreschedule: {{attempts: 0}}\n");
+    let refused = cluster.submit_with(&job, &["--namespace", "other"]);
+    assert!(refused.code == 1 && refused.stderr.contains("cannot pull"), "{refused:?}");
+    let started = cluster.submit_with(&job, &[]);
+    assert_eq!(started.code, 0, "{started:?}");
+
+    let listed = cluster.run(&["registry", "list", "--json"]).stdout;
+    assert!(listed.contains(&host) && !listed.contains("sesame"), "{listed}");
+    assert_eq!(cluster.run(&["stop", "web"]).code, 0);
+}
+
 /// Uses a registry that accepts connections but never responds.
 #[test]
 fn status_shows_image_pull_progress() {

@@ -49,7 +49,7 @@ fn image_volume_is_kept_until_it_is_deleted_by_name() {
         assert_eq!(cluster.run(&["stop", "--purge", "kept"]).code, 0);
         assert!(exists(volume));
         until(DEFAULT_TIMEOUT, "the volume can be deleted", || {
-            let removal = cluster.run(&["volume", "rm", volume]);
+            let removal = cluster.run(&["volume", "rm", "--yes", volume]);
             if removal.code == 0 { Ok(()) } else { Err(removal.stderr) }
         });
         assert!(!exists(volume) && !exists(&name));

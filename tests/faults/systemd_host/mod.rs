@@ -137,6 +137,15 @@ impl SystemdHost {
         self.wait_up();
     }
 
+    /// Boots a host that is off with an empty disk and this name.
+    pub fn reinstall(&mut self, name: &str) {
+        self.netns.sh("nft flush ruleset; for link in $(ip -brief link | grep -vE '^(lo|eth0)' | grep -oE '^[^@ ]+'); do ip link del $link || true; done");
+        name.clone_into(&mut self.name);
+        self.dir.push("next");
+        make_disk(&self.dir, name);
+        self.power_on();
+    }
+
     fn wait_up(&mut self) {
         until(LONG_TIMEOUT, "systemd has booted the host", || {
             if let Some(exit_status) = self.container.try_wait().expect("poll the container") {

@@ -12,11 +12,15 @@ pub(super) fn localized(path: &str) -> String {
 
 /// Returns the leading comment and the rest of each code block in a language.
 pub(super) fn blocks(language: &str) -> Vec<(String, String)> {
+    blocks_of("docs/tutorial.md", language)
+}
+
+pub(super) fn blocks_of(path: &str, language: &str) -> Vec<(String, String)> {
     let split = |block: &str| {
         let block = block.strip_prefix(language)?.strip_prefix("\n# ").expect("a leading comment");
         block.split_once('\n').map(|(comment, rest)| (comment.to_owned(), rest.to_owned()))
     };
-    localized("docs/tutorial.md").split("```").skip(1).step_by(2).filter_map(split).collect()
+    localized(path).split("```").skip(1).step_by(2).filter_map(split).collect()
 }
 
 /// Returns the CI variables that have a literal value, as shell assignments.
@@ -28,6 +32,6 @@ pub(super) fn ci_variables() -> String {
 #[test]
 fn tutorial_stays_short() {
     let lines = |language| blocks(language).iter().map(|(_, text)| text.lines().count()).sum::<usize>();
-    assert_eq!(lines("sh"), 15);
+    assert_eq!(lines("sh"), 16);
     assert!((1..=70).contains(&lines("yaml")), "{} lines of job files", lines("yaml"));
 }

@@ -3,6 +3,7 @@
 //! Only the addresses differ from the text, and `ingress enable` names Pebble instead of Let's Encrypt.
 
 mod document;
+mod recovery;
 mod world;
 
 use std::fs;
@@ -16,6 +17,7 @@ use support::wait::until;
 use self::world::World;
 
 const PROD: &str = "shop.example.com";
+const STAGING: &str = "staging.example.com";
 
 fn follow_tutorial(world: &World) {
     let save = |name: &str, text: &str| fs::write(world.outside.file(name), text).expect("writable");
@@ -84,36 +86,19 @@ fn deploy_under_load(world: &World) {
     });
 }
 
-fn lose_the_database_and_restore_it(world: &mut World) {
-    world.type_on(0, "sudo minijob trigger prod/backup --wait");
-    let volumes = world.type_on(0, "sudo minijob volume list --namespace prod");
-    let lost = (0..3).find(|number| volumes.contains(&format!(" s{} ", number + 1))).expect("a node");
-    let other = (lost + 1) % 3;
-    world.machines[lost].cut_power();
-    wait_for(&format!("node s{} is lost", lost + 1), || world.webhook.logs());
-    wait_for("failed   quorum", || world.type_on(other, "sudo minijob doctor || true"));
-
-    let job = document::localized("examples/backup/postgres-restore.yml");
-    fs::write(world.machines[other].path("/home/ops/restore.yml"), job).expect("writable");
-    for command in
-        [&format!("volume restore db s{}", other + 1), "run --wait restore.yml", "volume restore db --finish"]
-    {
-        world.type_on(other, &format!("sudo minijob {command} --namespace prod"));
-    }
-    wait_for("1 orders, 1 shipped", || world.request(other, "GET", PROD));
-    assert!(world.request(other, "POST", PROD).starts_with("order "));
-    wait_for("2 orders, 2 shipped", || world.request(other, "GET", PROD));
-}
-
 #[test]
-#[ignore = "several minutes: tests/run --long tutorial"]
+#[ignore = "20 minutes: tests/run --long tutorial"]
 fn tutorial_works_as_written() {
     let mut world = World::create();
     follow_tutorial(&world);
+    world.key = world.machines[0].run_ok("cat /etc/minijob/cluster.key");
     repeat_up_without_the_key_file(&world);
     assert_eq!(world.request(0, "POST", PROD), "order 1");
     wait_for("1 orders, 1 shipped", || world.request(1, "GET", PROD));
-    assert_eq!(world.request(2, "GET", "staging.example.com"), "0 orders, 0 shipped");
+    assert_eq!(world.request(2, "GET", STAGING), "0 orders, 0 shipped");
     deploy_under_load(&world);
-    lose_the_database_and_restore_it(&mut world);
+
+    recovery::restore_data(&mut world);
+    recovery::replace_hosts(&mut world);
+    recovery::rebuild_cluster(&mut world);
 }

@@ -13,8 +13,8 @@ use support::daemon::Daemon;
 use support::paths::{peer, repository};
 use support::release::Release;
 
-/// The value of every secret. It is MinIO's default access key too.
-const PASSWORD: &str = "minioadmin";
+/// The commands that ask questions. `terminal.py` answers each password with MinIO's default access key.
+const INTERACTIVE: [&str; 4] = ["secret set", "operator snapshot", "volume restore", "node replace"];
 
 const RECEIVER: &str = "
 import http.server, sys
@@ -32,6 +32,11 @@ pub(super) struct World {
     pub(super) webhook: Daemon,
     /// Provides the network, and has no hosts of its own.
     pub(super) outside: Cluster,
+    /// The cluster key in the password manager.
+    pub(super) key: String,
+    /// The backup that the user chooses, where -1 is the newest.
+    pub(super) backup: i32,
+    release: Release,
 }
 
 impl World {
@@ -50,24 +55,33 @@ impl World {
             peer("minio").display()
         ));
         let webhook = Daemon::spawn(admin.enter(Command::new("python3").args(["-c", RECEIVER])));
-        let machines = (0..3).map(|number| boot(&outside, number, &release)).collect();
-        Self { machines, webhook, outside }
+        let boot = |number| SystemdHost::boot(&outside.net, number, &format!("s{}", number + 1));
+        let machines = (0..3).map(boot).inspect(|machine| prepare(machine, &outside, &release)).collect();
+        Self { machines, webhook, outside, key: String::new(), backup: -1, release }
     }
 
-    /// Types a command as `ops`, and returns its output. A command that asks for secrets gets a terminal.
+    /// Replaces a machine with an empty one at the same address, and copies the cluster key to it.
+    pub(super) fn reinstall(&mut self, number: usize, name: &str) {
+        let machine = &mut self.machines[number];
+        machine.reinstall(name);
+        prepare(machine, &self.outside, &self.release);
+        fs::write(machine.path("/home/ops/cluster.key"), &self.key).expect("writable");
+        machine.run_ok("chown ops ~ops/cluster.key; chmod 600 ~ops/cluster.key");
+    }
+
+    /// Types a command as `ops`, and returns its output. A command that asks questions gets a terminal.
     #[track_caller]
     pub(super) fn type_on(&self, machine: usize, line: &str) -> String {
-        let mut script = line.to_owned();
-        if let Some((_, names)) = line.split_once("secret set ") {
-            let count = names.split(' ').count();
-            let answers = format!(
-                ":>screen; for n in $(seq {count}); do until [ $(grep -c 'type the' screen) = $n ]; do sleep 1; done; sleep 1; echo {PASSWORD}; done"
-            );
-            script = format!("{answers} | script --quiet --flush --return --command '{line}' screen");
-        }
-        fs::write(self.machines[machine].path("/home/ops/command"), script).expect("writable");
-        let output =
-            self.machines[machine].run_ok("runuser --login ops --command 'timeout 300 bash -e command' 2>&1");
+        let is_interactive = INTERACTIVE.iter().any(|words| line.contains(words));
+        let shell = if is_interactive {
+            format!("python3 terminal.py {}", self.backup)
+        } else {
+            "bash -e command".into()
+        };
+
+        fs::write(self.machines[machine].path("/home/ops/command"), line).expect("writable");
+        let output = self.machines[machine]
+            .run_ok(&format!("runuser --login ops --command 'timeout 300 {shell}' 2>&1"));
         eprintln!("s{}$ {line}\n{output}", machine + 1);
         output
     }
@@ -89,8 +103,7 @@ impl World {
     }
 }
 
-fn boot(outside: &Cluster, number: usize, release: &Release) -> SystemdHost {
-    let machine = SystemdHost::boot(&outside.net, number, &format!("s{}", number + 1));
+fn prepare(machine: &SystemdHost, outside: &Cluster, release: &Release) {
     let own = ["id_ed25519", "id_ed25519.pub", "pebble.crt"].map(|name| outside.net.dir().join(name));
     let sources =
         ["examples/tutorial/shop.py", "tests/faults/tutorial/images.sh"].map(|it| repository().join(it));
@@ -102,7 +115,7 @@ fn boot(outside: &Cluster, number: usize, release: &Release) -> SystemdHost {
         "set -e
         rm -f /usr/local/bin/minijob /etc/apt/sources.list /etc/apt/sources.list.d/* /etc/resolv.conf
         mount --bind /proc/sys/net /proc/sys/net && mount -o remount,bind,rw /proc/sys/net
-        ip route add default via {gateway}
+        ip route replace default via {gateway}
         echo nameserver {gateway} >/etc/resolv.conf
         echo 127.0.0.1 localhost $(hostname) >/etc/hosts
         useradd --create-home --shell /bin/bash --password '*' ops
@@ -116,5 +129,8 @@ fn boot(outside: &Cluster, number: usize, release: &Release) -> SystemdHost {
         ./images.sh",
         gateway = address(0)
     ));
-    machine
+
+    let restore = super::document::localized("examples/backup/postgres-restore.yml");
+    fs::write(machine.path("/home/ops/restore.yml"), restore).expect("writable");
+    fs::write(machine.path("/home/ops/terminal.py"), include_str!("terminal.py")).expect("writable");
 }

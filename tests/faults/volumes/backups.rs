@@ -7,7 +7,7 @@ use faults::net::{address, run};
 use faults::services::{IMAGE, copy_with_libraries};
 use faults::storage::POSTGRES_BIN;
 use serde_json::json;
-use support::command::run_with_stdin;
+use support::command::{CommandOutput, run_with_stdin};
 use support::daemon::Daemon;
 use support::paths::{peer, repository};
 
@@ -70,10 +70,7 @@ fn add_images(cluster: &mut Cluster) {
 #[ignore = "one minute: tests/run --long faults"]
 fn examples_bring_files_and_a_database_back_after_a_host_is_lost() {
     let cluster = start(2, add_images);
-    let mut minio = Command::new(peer("minio"));
-    minio.arg("server").arg(cluster.net.dir().join("s3")).env("HOME", cluster.net.dir());
-    minio.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off"), ("MINIO_CI_CD", "1")]);
-    let _minio = Daemon::spawn(cluster.net.admin_netns().enter(&minio));
+    let _minio = start_minio(&cluster);
     for name in ["restic-password", "s3-key-id", "s3-key", "db-password"] {
         assert_eq!(run_with_stdin(cluster.user().command(&["secret", "set", name]), "minioadmin").code, 0);
     }
@@ -101,14 +98,11 @@ fn examples_bring_files_and_a_database_back_after_a_host_is_lost() {
     ok(&cluster, "trigger db-backup --wait");
 
     cluster.net.set_connected(1, false);
-    cluster.wait_output(&["why", "db"], &["minijob volume restore db NODE"]);
+    cluster.wait_output(&["why", "db"], &["minijob volume restore db --from FILE"]);
     for (job, restore) in [("wiki", "files-restore"), ("db", "postgres-restore")] {
-        ok(&cluster, &format!("volume restore {job} n0"));
-        refused(&cluster, &format!("volume restore {job} --finish"), "still empty");
         let file = cluster.net.dir().join("restore.yml");
         std::fs::write(&file, example(restore)).expect("writable");
-        ok(&cluster, &format!("run --wait {}", file.display()));
-        ok(&cluster, &format!("volume restore {job} --finish"));
+        ok(&cluster, &format!("volume restore {job} --from {} --backup latest --yes", file.display()));
     }
     cluster.net.set_connected(1, true);
     cluster.wait_for_nodes(2);
@@ -122,4 +116,38 @@ fn examples_bring_files_and_a_database_back_after_a_host_is_lost() {
         listed(&cluster),
         ["db.0 n0 used", "wiki.0 n0 used", "db.0 n1 old copy", "wiki.0 n1 old copy"]
     );
+}
+
+fn start_minio(cluster: &Cluster) -> Daemon {
+    let mut minio = Command::new(peer("minio"));
+    minio.arg("server").arg(cluster.net.dir().join("s3")).env("HOME", cluster.net.dir());
+    minio.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off"), ("MINIO_CI_CD", "1")]);
+    let daemon = Daemon::spawn(cluster.net.admin_netns().enter(&minio));
+    cluster.net.admin_netns().sh("curl -fs --noproxy '*' --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:9000/minio/health/cluster");
+    daemon
+}
+
+#[test]
+fn snapshot_in_a_bucket_restores_the_jobs_and_a_failed_upload_raises_an_alert() {
+    let cluster = &start(1, |_| {});
+    let minio = start_minio(cluster);
+    let url = format!("http://{}:9000/backups/cluster", address(0));
+    let snapshot = |args: &[&str], secret| -> CommandOutput {
+        let mut command = cluster.user().command(&[&["operator", "snapshot"], args].concat());
+        command.envs([("AWS_ACCESS_KEY_ID", "minioadmin"), ("AWS_SECRET_ACCESS_KEY", secret)]);
+        command.output().expect("it runs").into()
+    };
+
+    cluster.submit("name: kept\ncount: 0\ncommand: /bin/true");
+    assert_eq!(snapshot(&["bucket", &url], "wrong").code, 1);
+    let uploaded = snapshot(&["bucket", &url, "--json"], "minioadmin").json();
+
+    ok(cluster, "stop --purge --wait kept");
+    let restored = snapshot(&["restore", uploaded["url"].as_str().expect("a URL"), "--yes"], "minioadmin");
+    assert_eq!(restored.code, 0, "{restored:?}");
+    assert!(cluster.status("kept").is_ok());
+
+    drop(minio);
+    ok(cluster, "stop kept");
+    cluster.wait_output(&["alert", "list", "--json"], &["snapshot_overdue"]);
 }

@@ -9,7 +9,7 @@ use support::disk::Disk;
 
 use super::{listed, ok, refused, start};
 
-fn job(name: &str, script: &str, volume: &str, more: &str) -> String {
+pub(super) fn job(name: &str, script: &str, volume: &str, more: &str) -> String {
     format!(
         "name: {name}\ncommand: /bin/sh\nargs: [-c, '{script}']\n{SMALL}\n{more}\n\
          volumes: {{data: {{{volume}}}}}\nmounts: [{{volume: data, to: /mnt}}]"
@@ -17,7 +17,7 @@ fn job(name: &str, script: &str, volume: &str, more: &str) -> String {
 }
 
 /// Returns a job on `n0` that writes its last line while it stops.
-fn wiki() -> String {
+pub(super) fn wiki() -> String {
     let script = r#"trap "echo stop >>/mnt/log; exit" TERM; echo start >>/mnt/log; sleep 999 & wait"#;
     job("wiki", script, "path: /srv/wiki, create: true", "node: n0")
 }

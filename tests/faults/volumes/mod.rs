@@ -2,7 +2,9 @@
 
 mod backups;
 mod files;
+mod identity;
 mod postgres;
+mod restores;
 
 use faults::cluster::Cluster;
 

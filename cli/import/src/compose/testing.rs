@@ -39,7 +39,8 @@ impl FileSource for FakeDir<'_> {
 /// Converts a file in a directory that contains `files`.
 pub(super) fn convert_with(text: &str, files: &[(&str, &str)], options: &Options) -> Imported {
     let (none, dir) = (BTreeMap::new(), FakeDir(files));
-    let given = Inputs { base: Some(Path::new("/srv/shop")), variables: &none, files: Some(&dir) };
+    let given =
+        Inputs { base: Some(Path::new("/srv/shop")), variables: &none, files: Some(&dir), namespace: None };
     convert("compose.yml", text, &given, options)
 }
 

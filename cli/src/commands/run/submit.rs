@@ -161,6 +161,7 @@ fn print_submission(submission: &Submitted, is_complete: bool, progress: &mut Pr
     progress.text(&format!("{key}: {action}, version {}{note}", written.version));
     unpinned_line(key, &written.unpinned_images).iter().for_each(|line| progress.line(line));
     image_lines(key, &written.image_notes).for_each(|line| progress.line(&line));
+    written.warnings.iter().for_each(|warning| progress.text(&format!("{key}: warning: {warning}")));
     if let Some(placement) = &written.placement {
         job_placement_lines(key, placement).iter().for_each(|line| progress.line(line));
     }

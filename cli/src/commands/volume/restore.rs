@@ -5,7 +5,7 @@ use std::path::Path;
 
 use proto::api::EncodedJob;
 use proto::api::jobs::{FinishRestore, PutJob, RestoreVolume};
-use proto::error::Error;
+use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::{Job, VolumeSource};
 
@@ -133,6 +133,8 @@ fn submit_file(args: &Args, global: &Global, file: &str, target: &JobKey) -> Res
     let position = check_jobs(&jobs, target)
         .map_err(|error| Error { message: format!("{file}: {}", error.message), ..error })?;
 
+    jobs.iter().try_for_each(|job| check_name_is_free(global, &job.key))?;
+
     for job in &mut jobs {
         // A job with parameters runs only on request, and does so each time.
         job.parameters.get_or_insert_default();
@@ -160,6 +162,23 @@ fn submit_file(args: &Args, global: &Global, file: &str, target: &JobKey) -> Res
         }
     }
     Ok(restore)
+}
+
+/// A restore file is submitted before the confirmation, so it may only replace the jobs of an earlier restore.
+fn check_name_is_free(global: &Global, key: &JobKey) -> Result<(), Failure> {
+    with_servers(global, async |servers| {
+        let existing = match api_client::read::job_status(&servers, &key.namespace, &key.name, None).await {
+            Err(error) if error.kind == Kind::NotFound => return Ok(()),
+            status => status?.view.summary,
+        };
+        if existing.kind.is_batch() && existing.runs.is_none_or(|runs| runs.schedule.is_none()) {
+            return Ok(());
+        }
+
+        let message =
+            format!("the restore file would replace job `{key}`, which is a service or has a schedule");
+        Err(Error::refused(message).hint("give the job in the file another name").into())
+    })
 }
 
 /// Returns the position of the only job that restores a volume.

@@ -45,6 +45,11 @@ pub enum Message {
     Kill,
     /// The identities of volumes that took long to mark.
     Marked(DataIds),
+    /// The tasks have run for `delay` since their volumes were marked.
+    MarkAgain {
+        attempts: u32,
+        delay: Duration,
+    },
     /// The host is shutting down. Stop the tasks without reporting or persisting that.
     Halt,
     /// Apply an in-place update of the spec, which may release a hold.
@@ -304,6 +309,10 @@ impl Alloc {
                 self.apply_events(Vec::new()).await;
             }
             Message::Kill => self.kill().await,
+            Message::MarkAgain { attempts, delay } => {
+                self.mark_data_again(attempts, delay).await;
+                self.apply_events(Vec::new()).await;
+            }
             Message::Marked(ids) => {
                 self.add_data(ids);
                 self.apply_events(Vec::new()).await;
@@ -412,14 +421,15 @@ impl Alloc {
         self.redact(name, &mut event);
         let has_process = self.record.tasks.get(name).is_some_and(|task| task.pid != 0);
         log::task_event(self.record.id, name, &event, has_process);
-        let has_run = matches!(event, TaskEvent::Started { .. } | TaskEvent::Exited(_));
+        let is_start = matches!(event, TaskEvent::Started { .. });
+        let has_run = is_start || matches!(event, TaskEvent::Exited(_));
         let (spec, timed_out) = (self.spec.clone(), self.record.flags.timed_out);
         let rules = TaskPolicy::for_task(self.record.id, name, spec.kind, &spec.group, timed_out);
         let (Some(rules), Some(task)) = (rules, self.record.tasks.get_mut(name)) else { return };
         let (next, effects) = task_machine::step(std::mem::take(task), event, rules, self.shared.now());
         *task = next;
         if has_run {
-            self.mark_data().await;
+            self.mark_data(is_start).await;
         }
         self.free_names_if_ended().await;
         self.sync_checks(name);

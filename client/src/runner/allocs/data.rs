@@ -15,14 +15,43 @@ use crate::runner::tasks::perform::{self, attempt_id};
 /// How long the report of a start or an exit waits for the marks. A slow disk or Docker must not hold up the actor.
 const MARK_WAIT: Duration = Duration::from_secs(1);
 
+/// The first and the last interval at which the volumes are marked again, while a new database creates its files.
+const FIRST_MARK_DELAY: Duration = Duration::from_secs(1);
+const LAST_MARK_DELAY: Duration = Duration::from_secs(512);
+
 impl Alloc {
-    /// Marks the volumes after a task has started or exited.
-    pub(super) async fn mark_data(&mut self) {
+    /// Marks the volumes of running tasks, and schedules the next time.
+    pub(super) async fn mark_data_again(&mut self, attempts: u32, delay: Duration) {
+        // A later start has its own schedule.
+        if attempts == self.attempts() && self.record.tasks.values().any(|task| task.pid != 0) {
+            self.mark_data(false).await;
+            self.schedule_marks(delay * 2);
+        }
+    }
+
+    fn schedule_marks(&self, delay: Duration) {
+        if delay <= LAST_MARK_DELAY {
+            let inbox = self.sender.clone();
+            let message = Message::MarkAgain { attempts: self.attempts(), delay };
+            self.in_background(tokio::time::sleep(delay).then(async move |()| inbox.send(message).await));
+        }
+    }
+
+    fn attempts(&self) -> u32 {
+        self.record.tasks.values().map(|task| task.attempt).fold(0, u32::wrapping_add)
+    }
+
+    /// Marks the volumes after a task has started, while it runs, and after its exit.
+    pub(super) async fn mark_data(&mut self, is_start: bool) {
         self.note_kept_volumes();
-        let markings = self.markings();
+        let markings = self.markings(is_start);
         // Without servers, no command could accept replaced data.
         if markings.is_empty() || self.spec.uid.is_none() {
             return;
+        }
+
+        if is_start {
+            self.schedule_marks(FIRST_MARK_DELAY);
         }
 
         let (tasks, spec) = (self.shared.tasks.clone(), self.spec.clone());
@@ -54,9 +83,9 @@ impl Alloc {
         }
     }
 
-    fn markings(&self) -> Vec<Marking> {
+    fn markings(&self, is_start: bool) -> Vec<Marking> {
         let group = &self.spec.group;
-        let has_stopped = self.record.tasks.values().all(|task| task.pid == 0);
+        let is_in_use = self.record.tasks.values().any(|task| task.pid != 0);
         // Programs on the host often collect the output of a batch job, and leave its directory empty.
         let keeps_files =
             matches!(group.kind, JobType::Service | JobType::System) && self.spec.one_off.is_none();
@@ -68,8 +97,8 @@ impl Alloc {
         let mut markings = Vec::new();
         for (volume, is_written) in declared.chain(kept) {
             if is_written || !self.spec.data.contains_key(volume.source.name()) {
-                let is_idle = is_written && has_stopped && keeps_files && !self.has_other_writer(&volume);
-                markings.push(Marking { volume, flag: is_idle.then_some(DataFlag::Filled) });
+                let is_guarded = is_written && !is_start && keeps_files && !self.has_other_writer(&volume);
+                markings.push(Marking { volume, flag: is_guarded.then_some(DataFlag::Filled), is_in_use });
             }
         }
         markings

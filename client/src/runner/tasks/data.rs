@@ -15,6 +15,8 @@ use crate::node::data_mark;
 pub struct Marking {
     pub volume: Volume,
     pub flag: Option<DataFlag>,
+    /// Whether a task is running, and could still empty the volume.
+    pub is_in_use: bool,
 }
 
 /// Where the data of a volume is on this node. All methods block on the disk.
@@ -118,16 +120,19 @@ pub async fn verify(context: &Context, spec: &Spec, task: &str) -> Result<(), Ex
 /// # Errors
 /// If Docker or the disk fails.
 pub async fn mark(context: &Context, spec: &Spec, marking: Marking) -> io::Result<Option<DataId>> {
-    let Marking { volume, flag } = marking;
+    let Marking { volume, flag, is_in_use } = marking;
     let expected = spec.data.get(volume.source.name()).copied();
     let is_own = move |found: DataState| {
         found.content != DataContent::Missing && expected.is_none_or(|expected| expected.matches(found.id))
     };
 
     let mark = move |location: &Location| {
-        if !location.examine()?.is_some_and(is_own) {
-            return Ok(None);
-        }
+        let Some(found) = location.examine()?.filter(|found| is_own(*found)) else { return Ok(None) };
+
+        let has_fixed_layout =
+            || location.path().is_some_and(|path| data_mark::has_fixed_layout(&path).unwrap_or(false));
+        let may_become_empty = is_in_use && found.has_data() && !has_fixed_layout();
+        let flag = if may_become_empty { None } else { flag };
         Ok(location.mark(flag)?.map(|marked| marked.id))
     };
     with_location(context, spec, &volume, mark).await

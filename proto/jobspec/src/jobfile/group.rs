@@ -113,7 +113,7 @@ pub(super) fn group(
         Tasks::Named => named_tasks(reader, table, &scope, default.restart),
     };
     if let Some(node) = table.get("volumes") {
-        short_forms::add_volumes(reader, node, &job.key.name, &mut group);
+        short_forms::add_volumes(reader, node, &job.key, &mut group);
     }
     if let Some(node) = table.get("disconnect") {
         group = disconnect(reader, node, job, group);

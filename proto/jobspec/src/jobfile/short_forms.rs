@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use proto::ids::JobKey;
+use proto::model::DEFAULT_NAMESPACE;
 use proto::model::{Group, Mount, Port, Program, Protocol, Volume, VolumeSource};
 use proto::names::MAX_NAME_LEN;
 
@@ -93,7 +95,7 @@ pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Po
 
 /// Declares each volume of a list, and mounts it in the group's only task. As in Compose, the name of a Docker volume
 /// begins with that of its project, which is the job.
-pub(super) fn add_volumes(reader: &mut Reader<'_>, node: &Node, job: &str, group: &mut Group) {
+pub(super) fn add_volumes(reader: &mut Reader<'_>, node: &Node, job: &JobKey, group: &mut Group) {
     const MAX_ENTRIES: usize = 100;
     let Value::List(items) = &node.value else { return };
     if !reader.check_count(node.at, "volumes in a list", items.len(), MAX_ENTRIES, "") {
@@ -125,7 +127,7 @@ pub(super) fn add_volumes(reader: &mut Reader<'_>, node: &Node, job: &str, group
             // The node may be another host than that of the file, where an empty directory would hide the mistake.
             Some('.') => Volume::new(VolumeSource::Path(paths::resolve(reader, item, "volumes", source))),
             Some(first) if first.is_ascii_alphanumeric() => {
-                Volume::new(VolumeSource::Docker(format!("{job}_{source}")))
+                Volume::new(VolumeSource::Docker(docker_name(job, reader.inputs.namespace, source)))
             }
             _ => {
                 reader.expected::<()>(item, "volumes", "a name or a path before the `:`", "");
@@ -140,6 +142,15 @@ pub(super) fn add_volumes(reader: &mut Reader<'_>, node: &Node, job: &str, group
             modes.split(',').filter(|mode| !matches!(*mode, "ro" | "rw")).map(str::to_owned).collect();
         let read_only = modes.split(',').any(|mode| mode == "ro");
         task.mounts.push(Mount { volume: name, to: to.to_owned(), read_only, options });
+    }
+}
+
+/// Docker has one set of names per node, so the same file needs other names in a second namespace.
+fn docker_name(job: &JobKey, default_namespace: Option<&str>, volume: &str) -> String {
+    let JobKey { namespace, name } = job;
+    match default_namespace.filter(|_| namespace == DEFAULT_NAMESPACE).unwrap_or(namespace) {
+        DEFAULT_NAMESPACE => format!("{name}_{volume}"),
+        namespace => format!("{namespace}.{name}_{volume}"),
     }
 }
 

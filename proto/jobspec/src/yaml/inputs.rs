@@ -15,12 +15,14 @@ pub struct Inputs<'g> {
     pub variables: &'g BTreeMap<String, String>,
     /// Reads the files that the job file refers to (`from`, `env_files`).
     pub files: Option<&'g dyn FileSource>,
+    /// The namespace to which the caller will move the jobs of the default namespace.
+    pub namespace: Option<&'g str>,
 }
 
 impl Default for Inputs<'_> {
     fn default() -> Self {
         static NONE: BTreeMap<String, String> = BTreeMap::new();
-        Self { base: None, variables: &NONE, files: None }
+        Self { base: None, variables: &NONE, files: None, namespace: None }
     }
 }
 

@@ -60,6 +60,21 @@ impl<'a> DataSearch<'a> {
         requests
     }
 
+    /// Names the nodes that [`Self::requests`] omits. A refusal would block every new job for as long as a host is down.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        let requests = self.requests();
+        let omitted = self.candidates.values().flatten().filter(|(node, _)| !requests.contains_key(node));
+        let names: BTreeSet<String> = omitted.map(|(node, _)| self.state.node_name(*node)).collect();
+        let first = names.first()?.clone();
+        Some(format!(
+            "cannot look for existing volumes on {}; if the data is there, stop the job, and run \
+             `minijob volume move {} {first} --no-copy` when that node works again",
+            list_some(&Vec::from_iter(names), NODES_NAMED),
+            self.job.key
+        ))
+    }
+
     /// Returns the bindings for the new slots. `answers` says for each examined volume whether it has files.
     ///
     /// # Errors

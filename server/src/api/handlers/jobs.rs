@@ -8,6 +8,7 @@ use proto::error::Error;
 use proto::ids::{JobKey, RequestId};
 use proto::model::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Job};
 use proto::view::{JobList, JobStatus, List, PutItem, WriteResult};
+use server_core::scheduler::DataSearch;
 use server_core::scheduler::check_canaries;
 use server_core::state::{JobRecord, Kind};
 
@@ -99,10 +100,11 @@ async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
     let job = run_blocking(caller, move || Ok(check_canaries(&state, &job, now).map(|()| job)?)).await?;
     let key = job.key.clone();
     let found = super::volumes::find_existing(call, &job).await?;
+    let warnings = Vec::from_iter(DataSearch::new(&cluster.snapshot(), &job).warning());
     let kind =
         Kind::PutJob { job: Box::new(job), expected: put.expected_version, message: put.message, found };
     let result = call.write(kind).await?;
-    Ok(with_placement(cluster, &key, WriteResult { unpinned_images, image_notes, ..result }).await)
+    Ok(with_placement(cluster, &key, WriteResult { unpinned_images, image_notes, warnings, ..result }).await)
 }
 
 /// Parses and validates a job file. `file` is the name shown in errors. Moves the jobs from the default namespace
@@ -111,7 +113,11 @@ async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
 /// # Errors
 /// `invalid` with the errors of the file, or `forbidden` if the caller may not submit one of its jobs.
 pub async fn parse_jobs(caller: &Caller, file: Option<String>, text: String) -> Result<Vec<Job>, Error> {
-    let parse = move || Ok(jobspec::jobfile::parse(file.as_deref().unwrap_or("job file"), &text)?);
+    let namespace = caller.namespace("").ok();
+    let parse = move || {
+        let inputs = jobspec::yaml::Inputs { namespace: namespace.as_deref(), ..Default::default() };
+        Ok(jobspec::jobfile::read(file.as_deref().unwrap_or("job file"), &text, &inputs).jobs?)
+    };
     let mut jobs = run_blocking(caller, parse).await?;
     for job in &mut jobs {
         if job.key.namespace == DEFAULT_NAMESPACE {

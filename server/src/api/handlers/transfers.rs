@@ -112,6 +112,10 @@ async fn examine_restored_volumes(driver: &mut Driver, target: &str) -> Result<(
             "`{target}` has no directory on {node} that a restore could fill"
         )));
     }
+
+    // The agent itself knows the users on its own node.
+    let to = transfer.to;
+    agents.check_unshared_with(to, &directories, move |other| other != to).await?;
     restore.volumes = directories;
     Ok(())
 }

@@ -76,7 +76,10 @@ async fn check_copy(agents: &Agents, node: NodeId, copy: &UnboundVolume) -> Resu
 
     agents.check_unshared(node, volume).await?;
     if !agents.verify_copy(node, copy).await? {
-        return Ok(None);
+        // Without its record, the stale data would not be recognized when its disk is mounted again.
+        let may_be_unmounted = copy.id.is_some() && !copy.volume.is_docker();
+        return Ok(may_be_unmounted
+            .then(|| "it cannot be examined: it is empty, or its disk is not mounted".to_owned()));
     }
     let Some(live) = state.successor_of(copy) else { return Ok(state.last_copy_risk(copy)) };
     if !state.nodes.is_up(live) {

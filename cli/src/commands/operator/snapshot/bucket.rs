@@ -131,7 +131,7 @@ fn content(snapshot: &BucketSnapshot) -> String {
     format!("{}, {}", count(snapshot.jobs as usize, "job"), count(snapshot.nodes as usize, "node"))
 }
 
-/// Connects anew each time, because the servers adopt the CA of the snapshot.
+/// Opens a new connection each time, because the servers adopt the CA of the snapshot.
 fn nodes(global: &Global) -> Result<Vec<NodeView>, Failure> {
     with_servers(global, async |servers| Ok(read::nodes(&servers, None).await?.view.items))
 }

@@ -43,8 +43,12 @@ impl FileSource for StubFiles {
 /// Parses a snippet of the manual, which may reference files and the required variable `replicas`.
 fn snippet_jobs(text: &str) -> Vec<Job> {
     let variables = [("replicas".to_owned(), "3".to_owned())].into();
-    let inputs =
-        Inputs { base: Some(Path::new("/srv/shop")), variables: &variables, files: Some(&StubFiles) };
+    let inputs = Inputs {
+        base: Some(Path::new("/srv/shop")),
+        variables: &variables,
+        files: Some(&StubFiles),
+        namespace: None,
+    };
     read_jobs("snippet.yml", text, &inputs).jobs.unwrap_or_else(|errors| panic!("{text}\n{errors}"))
 }
 

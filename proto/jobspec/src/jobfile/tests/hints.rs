@@ -117,3 +117,17 @@ fn single_writer_of_a_shared_volume_is_warned_about_partitions() {
         [0; 3]
     );
 }
+
+#[test]
+fn short_volume_has_its_own_name_in_each_namespace() {
+    for (line, namespace, expected) in [
+        ("", None, "web_files"),
+        ("", Some("staging"), "staging.web_files"),
+        ("namespace: prod", Some("staging"), "prod.web_files"),
+    ] {
+        let text = format!("name: web\nimage: web\nvolumes: ['files:/files']\n{line}");
+        let inputs = crate::yaml::Inputs { namespace, ..Default::default() };
+        let jobs = crate::jobfile::read("job.yml", &text, &inputs).jobs.unwrap();
+        assert_eq!(jobs[0].groups["web"].volumes["files"].source.name(), expected);
+    }
+}

@@ -30,7 +30,8 @@ fn fake_files(files: &[(&'static str, &str)]) -> FakeFiles {
 fn parse_with(text: &str, variables: &[(&str, &str)], files: &FakeFiles) -> Result<Vec<Job>, String> {
     let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
     let variables = variables.iter().map(owned).collect();
-    let inputs = Inputs { base: Some(Path::new("/srv")), variables: &variables, files: Some(files) };
+    let inputs =
+        Inputs { base: Some(Path::new("/srv")), variables: &variables, files: Some(files), namespace: None };
     read("job.yml", text, &inputs).jobs.map_err(|errors| errors.to_string())
 }
 

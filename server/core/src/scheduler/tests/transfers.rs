@@ -5,7 +5,7 @@ use proto::model::{AllocState, AllocStatus, Volume, VolumeSource};
 
 use super::volumes::{db, db_node, key, running, wait_message, with_volume};
 use super::*;
-use crate::scheduler::plan_transfer;
+use crate::scheduler::{RestoreRequest, plan_restore, plan_transfer};
 use crate::state::Outcome;
 use crate::state::volumes::{Phase, Step, Transfer};
 
@@ -65,7 +65,7 @@ fn no_slot_starts_on_an_old_copy() {
     assert_eq!(settled_on(world), Some(1));
     world.put(db(3));
     world.settle_healthy();
-    assert_eq!((world.live("db").len(), world.allocs_on(0)), (3, vec![]));
+    assert_eq!((world.live("db").len(), world.allocs_on(0)), (2, vec![]));
 }
 
 #[test]
@@ -76,7 +76,11 @@ fn restore_admits_only_its_job_and_ends_only_after_a_success() {
     assert_eq!((settled_on(world), world.live("restore")), (Some(0), vec![]));
     assert!(!begin(world, Phase::Restoring, 1), "the volume is in use");
     world.lose(world.node(0));
-    assert!(begin(world, Phase::Restoring, 2) && begin(world, Phase::Restoring, 1));
+    let request =
+        RestoreRequest { id: 1, target: "db".into(), node: Some(world.node(1)), ..Default::default() };
+    let restore =
+        plan_restore(&world.state, world.state.jobs.get(&key()).unwrap(), &request, world.state.now).unwrap();
+    assert!(step(world, Step::Begin(restore)) && step(world, Step::Emptied(Vec::new())));
     world.put(with_volume(batch("backup", 1), of(false)));
     change_leader(world);
     for (priority, state) in [(1, AllocState::Failed), (2, AllocState::Complete)] {

@@ -108,7 +108,7 @@ fn slot_waits_for_lost_node_and_returns_to_it() {
     );
     assert!(
         current_advice(&world)
-            .contains("n0; if the host will not return, run `minijob volume restore db NODE`")
+            .contains("n0; if the host will not return, run `minijob volume restore db --from FILE`")
     );
     let loss = world.state.all_events().filter(|event| event.kind == EventKind::Unplaceable);
     assert_eq!(loss.count(), 1, "the wait is reported once");
@@ -474,4 +474,39 @@ fn refused_clone_never_takes_over_a_node_with_volumes() {
     let claim = Claim { is_copy: false, refused: Some(duplicate) };
     let decision = admission::decide(&world.state, &clone, claim, world.state.now, |_| Presence::Absent);
     assert_eq!(decision, Admission::Refuse { node, duplicate, is_confirmed: false });
+}
+
+#[test]
+fn released_slot_waits_for_a_node_without_another_replica() {
+    let mut world = running(db(3));
+    let node = world.state.jobs.get(&key()).unwrap().volumes.get("db", 0).unwrap();
+    world.lose(node);
+    world.settle();
+
+    assert!(apply_changed(&mut world, release(Some(0))));
+    world.settle_healthy();
+    assert_eq!(world.live("db").into_iter().filter(|id| world.alloc(*id).is_active()).count(), 2);
+
+    world.register(3, vec![]);
+    world.settle_healthy();
+    assert_eq!(world.allocs_on(3), [("db.0".to_owned(), true)]);
+}
+
+#[test]
+fn drain_keeps_a_replica_while_another_is_down_unless_it_is_forced() {
+    for is_forced in [false, true] {
+        let mut world = running(db(3));
+        world.lose(world.node(0));
+        world.drain(1, Some(Duration::from_secs(1)));
+        (0..4).for_each(|_| world.settle_healthy());
+        assert!(matches!(world.allocs_on(1)[..], [(_, true)]));
+
+        if is_forced {
+            world.drain(1, Some(Duration::ZERO));
+        } else {
+            world.register(0, vec![]);
+        }
+        (0..6).for_each(|_| world.settle_healthy());
+        assert_eq!(world.allocs_on(1), []);
+    }
 }

@@ -125,12 +125,7 @@ impl State {
             Kind::StepClock { to } => self.step_clock(to, changes),
             Kind::Tick => Outcome::Done,
             Kind::Audit(entries) => self.append_audit(entries),
-            Kind::PutJob { mut job, expected, message, found } => {
-                // Another command may have updated the digests since this one was proposed.
-                images::carry_over(self.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
-                let key = job.key.clone();
-                self.submit_job(*job, expected, actor, message, changes).inspect(|_| self.bind_found_volumes(&key, found, changes))?
-            }
+            Kind::PutJob { job, expected, message, found } => self.put_job_on(*job, (expected, message), found, actor, changes)?,
             Kind::StopJob { key, purge } => self.stop_job(&key, purge, &actor, changes)?,
             Kind::ScaleJob { key, group, count } => self.scale_job(&key, &group, count, actor, changes)?,
             Kind::StartJob { key } => self.start_job(&key, &actor, changes)?,
@@ -192,6 +187,24 @@ impl State {
                 self.restore((upload, bytes), cluster_epoch, force, secrets, &actor, changes)?
             }
         })
+    }
+
+    /// Submits a job whose new slots have data on the `found` nodes.
+    fn put_job_on(
+        &mut self,
+        mut job: proto::model::Job,
+        (expected, message): (Option<proto::ids::JobVersion>, String),
+        found: Vec<(super::volumes::Slot, proto::ids::NodeId)>,
+        actor: String,
+        changes: &mut Changes,
+    ) -> ApplyResult {
+        let key = job.key.clone();
+        // Another command may have updated the digests since this one was proposed.
+        images::carry_over(self.jobs.get(&key).map(|record| &*record.current().job), &mut job);
+
+        let outcome = self.submit_job(job, expected, actor, message, changes)?;
+        self.bind_found_volumes(&key, found, changes);
+        Ok(outcome)
     }
 
     /// Marks the dependents of the changed jobs as dirty. This is not transitive, because a dependency

@@ -1,0 +1,133 @@
+//! A task starts only on its own data, and no command deletes data that is in use.
+
+use faults::cluster::{Cluster, LONG_TIMEOUT};
+use faults::services::IMAGE;
+use serde_json::json;
+use support::wait::until;
+
+use super::files::{job, wiki};
+use super::{listed, ok, refused, start};
+
+fn expect_alert(cluster: &Cluster, fault: &str) {
+    let texts = [fault, "data_missing", "critical", "volume accept", "volume restore"];
+    cluster.wait_output(&["alert", "list", "--json"], &texts);
+}
+
+#[test]
+fn pruned_docker_volume_is_not_replaced_with_an_empty_one() {
+    let cluster = &start(1, |cluster| cluster.start_docker(&[0]));
+    let script = "trap exit TERM; echo row >>/data/rows; sleep 999 & wait";
+    cluster
+        .deploy(&[format!("name: db\nimage: {IMAGE}\nargs: [sh, -c, '{script}']\nvolumes: ['data:/data']")]);
+    assert_eq!(ok(cluster, "exec db -- ls -A /data"), "rows\n");
+
+    ok(cluster, "node drain n0");
+    until(LONG_TIMEOUT, "the volume is deleted", || {
+        cluster.hosts[0]
+            .docker()
+            .call("DELETE /volumes/db_data", &json!({}))
+            .map_err(|error| format!("{error:?}"))
+    });
+    ok(cluster, "node uncordon n0");
+    expect_alert(cluster, "no longer exists");
+    assert_eq!(listed(cluster), ["db.0 n0 missing"]);
+
+    ok(cluster, "volume accept db");
+    assert_eq!(ok(cluster, "exec db -- cat /data/rows"), "row\n");
+}
+
+#[test]
+fn replaced_directory_blocks_the_start_until_it_is_back_or_accepted() {
+    let mut cluster = start(1, |_| {});
+    cluster.deploy(&[wiki()]);
+
+    // After this reboot, the directory looks like the mount point of a missing disk.
+    cluster.kill_host(0);
+    cluster.on_disk(0, "mv wiki disk; mkdir -m 777 wiki");
+    cluster.power_on(0);
+    let cluster = &cluster;
+    expect_alert(cluster, "was emptied or replaced");
+
+    // The copy has other inodes, like a restored disk image.
+    cluster.on_disk(0, "rmdir wiki; cp -a disk wiki");
+    ok(cluster, "restart wiki.0");
+    cluster.wait_settled_elsewhere("wiki", &[0], 1);
+    assert!(ok(cluster, "volume accept wiki").contains("nothing changed"));
+
+    let changes =
+        [("rm wiki/*", "was emptied"), ("rm -r wiki; mkdir -m 777 wiki; touch wiki/new", "with other data")];
+    for (change, fault) in changes {
+        ok(cluster, "stop --wait wiki");
+        cluster.on_disk(0, change);
+        refused(cluster, "start wiki", fault);
+        cluster.on_disk(0, "test ! -e wiki/log");
+        ok(cluster, "volume accept wiki");
+        assert_eq!(cluster.on_disk(0, "cat wiki/log"), "start\n");
+    }
+}
+
+#[test]
+fn spool_may_become_empty_while_its_task_runs_but_a_database_may_not() {
+    let cluster = &start(1, |_| {});
+    let filled = |name, files| {
+        let script = format!("cd /mnt; {files}; while test -e a; do sleep 0.1; done; exit 1");
+        job(name, &script, &format!("path: /srv/{name}, create: true"), "")
+    };
+    cluster.deploy(&[filled("spool", "touch a"), filled("db", "mkdir x y; touch a b c d e")]);
+    cluster
+        .on_disk(0, "timeout 60 sh -c 'until getfattr -d -m flag db | grep -q filled; do sleep 0.1; done'");
+
+    cluster.on_disk(0, "rm -r db/[b-y] db/a spool/a");
+    expect_alert(cluster, "/srv/db was emptied");
+    cluster.on_disk(0, "timeout 60 sh -c 'until test -e spool/a; do sleep 0.1; done'; test ! -e db/a");
+}
+
+#[test]
+fn directory_that_two_nodes_share_is_never_taken_for_a_copy() {
+    let cluster = &start(2, |cluster| {
+        let shared = cluster.disk(0);
+        cluster.hosts[1].mounts.last_mut().expect("the disk").0 = shared;
+    });
+    cluster.deploy(&[wiki()]);
+    refused(cluster, "volume move wiki n1", "is not a copy");
+    ok(cluster, "stop --wait wiki");
+    ok(cluster, "volume move wiki n1 --no-copy");
+
+    for line in ["volume rm /srv/wiki --node n0 --yes", "volume move wiki n0 --yes", "volume restore wiki n0"]
+    {
+        refused(cluster, line, "is not a copy");
+    }
+    ok(cluster, "start wiki");
+    refused(cluster, "volume rm /srv/wiki --yes", "is not a copy");
+    assert_eq!(cluster.on_disk(0, "ls -A wiki; cat wiki/log"), "log\nstart\nstop\nstart\n");
+}
+
+#[test]
+fn first_placement_goes_to_existing_data_and_a_superseded_copy_is_killed() {
+    let cluster = &start(3, |_| {});
+    let unpinned = wiki().replace("node: n0", "");
+    for host in [1, 2] {
+        cluster.on_disk(host, "mkdir -m 777 wiki; touch wiki/page");
+    }
+    assert!(cluster.user().submit(&unpinned).stderr.contains("/srv/wiki on n1, /srv/wiki on n2"));
+    cluster.on_disk(1, "rm wiki/page");
+    cluster.deploy(&[&unpinned]);
+    assert_eq!(listed(cluster), ["wiki.0 n2 used"]);
+
+    cluster.on_disk(2, "chmod 4755 wiki/page");
+    refused(cluster, "volume move wiki n1", "allow_root");
+
+    cluster.net.set_connected(2, false);
+    cluster.wait_output(&["why", "wiki"], &["which is down"]);
+    let other = cluster.user().submit(&unpinned.replace("wiki", "other"));
+    assert!(format!("{other:?}").contains("cannot look for existing volumes on n2"), "{other:?}");
+    ok(cluster, "volume release wiki");
+    cluster.wait_settled_elsewhere("wiki", &[0], 1);
+
+    cluster.net.set_connected(2, true);
+    cluster.wait_for_nodes(3);
+    cluster
+        .wait_job("wiki", "the old copy has stopped", |status| support::cluster::live(status).count() == 1);
+    assert_eq!(cluster.on_disk(2, "cat wiki/log"), "start\n", "it had no time for its last write");
+    refused(cluster, "volume rm /srv/wiki --node n2", "may be the last copy");
+}
