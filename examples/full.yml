@@ -35,7 +35,7 @@ groups:
     drain_timeout: 10s
     volumes:
       # This data is disposable. Without `shared`, the allocation would be bound to its first node.
-      scratch: {path: /tmp, read_only: false, shared: true, create: false}
+      scratch: {path: /tmp, read_only: false, shared: true, multi_writer: true, create: false}
       # To use a host volume from the agent's configuration:
       # data: {host: pgdata}
     constraints:

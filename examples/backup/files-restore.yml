@@ -11,7 +11,7 @@ secrets:
   - {name: s3-key, env: AWS_SECRET_ACCESS_KEY}
 ---
 name: wiki-restore
-parameters: {backup: {required: true}}
+parameters: {backup: {}}
 volumes: {data: {of: wiki, restore: true}}
 mounts: [{volume: data, to: /data}]
 image: restic/restic:0.18.0

@@ -11,7 +11,7 @@ secrets:
   - {name: s3-key, env: AWS_SECRET_ACCESS_KEY}
 ---
 name: db-restore
-parameters: {backup: {required: true}}
+parameters: {backup: {}}
 volumes: {data: {of: db, restore: true}}
 tasks:
   download:

@@ -75,7 +75,7 @@ impl RunChecks {
             checks.track_losses(step, record);
             checks.check_limit(step, record)?;
             checks.check_stops(step, record)?;
-            let group = &checks.job.groups["a"];
+            let group = checks.job.groups.values().next().unwrap();
             if group.reschedule.attempts == Some(0) && group.on_loss == OnLoss::Wait {
                 let runs =
                     present(step.after, record).filter_map(|it| Some((it.id, (record.created, it.run?))));

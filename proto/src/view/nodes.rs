@@ -164,6 +164,9 @@ pub struct DrainBlocker {
     pub message: String,
     /// What lets the drain continue.
     pub advice: String,
+    /// Whether the allocation keeps running after the drain's deadline.
+    #[serde(default)]
+    pub outlasts_deadline: bool,
 }
 
 /// All servers of the cluster.

@@ -62,7 +62,7 @@ fn job_waits_for_its_volume_until_released() {
     let is_waiting = |status: &Value| status["groups"]["db"]["waiting"]["message"] == reason.as_str();
     cluster.wait_job_within(TIMEOUT, "db", "the job waits for its volume", is_waiting);
     let shown = cluster.run(&["status", "db"]).stdout;
-    assert!(shown.contains(&reason) && shown.contains("minijob volume restore db NODE"), "{shown}");
+    assert!(shown.contains(&reason) && shown.contains("minijob volume restore db --from FILE"), "{shown}");
     let output = cluster.run(&["events", "db"]).stdout;
     assert!(output.contains(&reason), "{output}");
     let purge = cluster.run(&["node", "purge", &format!("n{bound_node}")]);

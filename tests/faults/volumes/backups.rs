@@ -147,7 +147,7 @@ fn snapshot_in_a_bucket_restores_the_jobs_and_a_failed_upload_raises_an_alert() 
     assert_eq!(restored.code, 0, "{restored:?}");
     assert!(cluster.status("kept").is_ok());
 
-    drop(minio);
+    minio.kill(nix::sys::signal::Signal::SIGKILL);
     ok(cluster, "stop kept");
     cluster.wait_output(&["alert", "list", "--json"], &["snapshot_overdue"]);
 }

@@ -17,8 +17,8 @@ fn expect_alert(cluster: &Cluster, fault: &str) {
 fn pruned_docker_volume_is_not_replaced_with_an_empty_one() {
     let cluster = &start(1, |cluster| cluster.start_docker(&[0]));
     let script = "trap exit TERM; echo row >>/data/rows; sleep 999 & wait";
-    cluster
-        .deploy(&[format!("name: db\nimage: {IMAGE}\nargs: [sh, -c, '{script}']\nvolumes: ['data:/data']")]);
+    let db = format!("name: db\nimage: {IMAGE}\nargs: [sh, -c, '{script}']\nvolumes: ['data:/data']");
+    cluster.deploy(&[&db]);
     assert_eq!(ok(cluster, "exec db -- ls -A /data"), "rows\n");
 
     ok(cluster, "node drain n0");
@@ -34,6 +34,10 @@ fn pruned_docker_volume_is_not_replaced_with_an_empty_one() {
 
     ok(cluster, "volume accept db");
     assert_eq!(ok(cluster, "exec db -- cat /data/rows"), "row\n");
+
+    let renamed = cluster.user().submit(&db.replace("data:", "typo:"));
+    assert!(format!("{renamed:?}").contains("no longer uses its data in db_data on n0"), "{renamed:?}");
+    assert!(ok(cluster, "volume list").contains("db_data"));
 }
 
 #[test]
@@ -45,6 +49,8 @@ fn replaced_directory_blocks_the_start_until_it_is_back_or_accepted() {
     cluster.kill_host(0);
     cluster.on_disk(0, "mv wiki disk; mkdir -m 777 wiki");
     cluster.power_on(0);
+    cluster.start_server(0);
+    cluster.start_agent(0);
     let cluster = &cluster;
     expect_alert(cluster, "was emptied or replaced");
 

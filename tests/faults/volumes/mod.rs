@@ -15,6 +15,7 @@ fn start(hosts: usize, prepare: impl FnOnce(&mut Cluster)) -> Cluster {
     prepare(&mut cluster);
     cluster.bootstrap();
     ok(&cluster, "operator settings set node_timeout=10s");
+    ok(&cluster, "alert add command /bin/true");
     cluster
 }
 

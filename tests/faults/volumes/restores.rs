@@ -1,7 +1,6 @@
 //! The procedures that the leader runs, with failures in their middle.
 
 use faults::cluster::Cluster;
-use support::disk::Disk;
 
 use super::files::{job, wiki};
 use super::{listed, ok, refused, start};
@@ -10,7 +9,7 @@ use super::{listed, ok, refused, start};
 fn restore_command(cluster: &Cluster) -> String {
     let script = "cd /mnt; test $MINIJOB_PARAM_BACKUP = nothing || echo $MINIJOB_PARAM_BACKUP >>log; \
                   case $MINIJOB_PARAM_BACKUP in broken) exit 1;; slow) until rm go; do sleep 0.1; done;; esac";
-    let restore = job("restore", script, "of: wiki, restore: true", "parameters: {backup: {required: true}}");
+    let restore = job("restore", script, "of: wiki, restore: true", "parameters: {backup: {}}");
     let list = "name: list\ntype: batch\ncommand: /bin/echo\nargs: [monday tuesday]";
 
     let file = cluster.file("restore.yml");
@@ -56,10 +55,12 @@ fn each_restore_happens_or_puts_the_previous_data_back() {
 
 #[test]
 fn restore_and_drain_outlive_their_client_and_their_leader() {
-    let mut mount_point = None;
-    let mut cluster =
-        start(2, |cluster| mount_point = Some(Disk::mount(&cluster.disk(0).join("wiki"), 16 << 20)));
-    cluster.on_disk(0, "chmod 777 wiki");
+    // The volume is a mount point, so its data cannot be set aside by renaming.
+    let mut cluster = start(2, |cluster| {
+        cluster.on_disk(0, "mkdir -m 777 wiki");
+        let disk = cluster.disk(0).join("wiki");
+        cluster.hosts[0].mounts.push((disk, "/srv/wiki".into()));
+    });
     cluster.deploy(&[wiki()]);
     let restore = restore_command(&cluster);
     let begin = |cluster: &Cluster| {

@@ -22,7 +22,7 @@ pub fn jobs() -> Vec<Kind> {
         let source = VolumeSource::Of { owner: format!("db.{slot}"), volume: None, restore: true };
         let mut job = with_volume(testing::batch(&restore_key(slot).name, 1), source, Vec::new());
         job.groups.values_mut().for_each(|group| group.on_loss = OnLoss::Wait);
-        Job { parameters: Some(BTreeMap::new()), ..job }
+        Job { parameters: Some(BTreeMap::new()), max_concurrent_runs: Some(1), ..job }
     };
     let put =
         |job| Kind::PutJob { job: Box::new(job), expected: None, message: String::new(), found: Vec::new() };

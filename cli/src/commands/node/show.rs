@@ -100,7 +100,10 @@ pub(super) fn first_names<'n>(mut names: impl Iterator<Item = &'n str>) -> Strin
 pub(super) fn drain_blockers(status: &NodeStatus) -> impl Iterator<Item = String> {
     let at = status.node.drain.as_ref().and_then(|drain| drain.deadline);
     let deadline = at.map(|at| format!("; the drain stops it at {at}")).unwrap_or_default();
-    status.drain_blockers.iter().map(move |it| format!("{}{deadline}\n  {}", it.message, it.advice))
+    status.drain_blockers.iter().map(move |it| {
+        let deadline = if it.outlasts_deadline { "" } else { &deadline };
+        format!("{}{deadline}\n  {}", it.message, it.advice)
+    })
 }
 
 /// Says for how long a drained node raises no alerts, and how to end its maintenance.

@@ -16,7 +16,7 @@ use super::{exec, write_result};
 use crate::api_client;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, cells};
+use crate::output::{Cell, Out, Stderr, Table, Tone, cells};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -164,9 +164,12 @@ fn rebind(global: &Global, target: &str, node: Option<&str>) -> Result<Exit, Fai
         _ if !result.changed => {
             format!("{target}: nothing changed, no allocation is waiting for a volume on another node")
         }
-        None => format!("{target}: volumes released; it can start on any node without its previous data"),
+        None => format!(
+            "{target}: volumes released; it can start on any node, and has its previous data only on the same one"
+        ),
         Some(node) => format!("{target}: volumes are now bound to {node}; it will start there"),
     };
+    result.warnings.iter().for_each(|warning| Stderr::new(global).notice(&format!("warning: {warning}")));
     write_result::show(&mut Out::new(global), &result, &job, &summary)
 }
 

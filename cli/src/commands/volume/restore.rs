@@ -46,7 +46,7 @@ pub struct Args {
     /// Node to restore on [default: the current one, or another if that is down]
     #[arg(required_unless_present_any = ["finish", "from"], conflicts_with = "finish")]
     node: Option<String>,
-    /// Job file that restores the volumes, or an old copy from `volume list`
+    /// Job file that restores the volumes, or an old copy NAME@TAG from `volume list`
     #[arg(long, value_name = "FILE", conflicts_with = "finish")]
     from: Option<String>,
     /// Backup to restore; the job receives it as its parameter `backup`

@@ -302,9 +302,9 @@ fn render_volume(out: &mut YamlWriter, volume: &Volume) {
         }
     }
     let keys: &[&str] = if volume.is_docker() {
-        &["read_only", "shared", "external", "driver", "options", "labels"]
+        &["read_only", "shared", "multi_writer", "external", "driver", "options", "labels"]
     } else {
-        &["read_only", "shared", "create"]
+        &["read_only", "shared", "multi_writer", "create"]
     };
     VOLUME_KEYS.print_keys(out, keys, volume, &Volume::new(volume.source.clone()));
 }

@@ -43,6 +43,7 @@ fn unknown_blocker(id: AllocId, orphan: &Orphan, node: &str) -> DrainBlocker {
     DrainBlocker {
         namespace,
         job,
+        outlasts_deadline: true,
         message: format!("{name} cannot move: the servers do not know this allocation"),
         advice: format!(
             "submit the job file that you want to keep, then run `minijob node stop-unknown {node}`"
@@ -80,5 +81,6 @@ fn blocker(state: &State, alloc: &Alloc, node: &str) -> Option<DrainBlocker> {
         (message, format!("fix the cause that `minijob why {key}` shows, or {force}"))
     };
     let (namespace, job) = (key.namespace.clone(), key.name.clone());
-    Some(DrainBlocker { namespace, job, message: one_line(&message), advice })
+    let outlasts_deadline = !state.awaited_replicas(alloc).is_empty();
+    Some(DrainBlocker { namespace, job, message: one_line(&message), advice, outlasts_deadline })
 }

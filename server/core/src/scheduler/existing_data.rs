@@ -60,9 +60,22 @@ impl<'a> DataSearch<'a> {
         requests
     }
 
-    /// Names the nodes that [`Self::requests`] omits. A refusal would block every new job for as long as a host is down.
+    /// Describes the data that the job may start without.
     #[must_use]
-    pub fn warning(&self) -> Option<String> {
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.omitted_nodes());
+        let Some(record) = self.state.jobs.get(&self.job.key) else { return warnings };
+
+        let earlier = record.dropped_volumes(&record.current().job);
+        for dropped in record.dropped_volumes(self.job).iter().filter(|dropped| !earlier.contains(dropped)) {
+            warnings.push(format!("the job no longer uses its data in {} on {}, and a new volume starts empty; `minijob revert {}` returns to that data",
+  dropped.volume.source.name(), self.state.node_name(dropped.node), self.job.key));
+        }
+        warnings
+    }
+
+    /// Names the nodes that [`Self::requests`] omits. A refusal would block every new job for as long as a host is down.
+    fn omitted_nodes(&self) -> Option<String> {
         let requests = self.requests();
         let omitted = self.candidates.values().flatten().filter(|(node, _)| !requests.contains_key(node));
         let names: BTreeSet<String> = omitted.map(|(node, _)| self.state.node_name(*node)).collect();
@@ -101,12 +114,29 @@ impl<'a> DataSearch<'a> {
                 return Err(self.ambiguity(&found));
             }
 
+            let mut places = self.purged_slots(group, &found);
+            places.retain(|index, _| *index < slots);
+
             let shares_nodes = self.job.colocate || !spec.needs_node_per_slot();
-            let places = nodes.iter().cycle().take(if shares_nodes { usize::MAX } else { nodes.len() });
-            bindings
-                .extend((0..slots).zip(places).map(|(index, node)| (((*group).to_owned(), index), *node)));
+            let free_slots: Vec<u32> = (0..slots).filter(|index| !places.contains_key(index)).collect();
+            let free_nodes: Vec<NodeId> = nodes
+                .into_iter()
+                .filter(|node| shares_nodes || places.values().all(|taken| taken != node))
+                .collect();
+            let limit = if shares_nodes { free_slots.len() } else { free_nodes.len() };
+            places.extend(free_slots.into_iter().zip(free_nodes.into_iter().cycle().take(limit)));
+            bindings.extend(places.into_iter().map(|(index, node)| (((*group).to_owned(), index), node)));
         }
         Ok(bindings)
+    }
+
+    /// Returns the slot that each node's data had before its job was purged. A replica must not get the data of another.
+    fn purged_slots(&self, group: &str, found: &[&(NodeId, &Volume)]) -> BTreeMap<u32, NodeId> {
+        let slot_of = |(node, volume): &&(NodeId, &Volume)| {
+            let copy = self.state.volumes.unbound(volume.source.name(), *node)?;
+            (copy.slot.0 == group).then_some((copy.slot.1, *node))
+        };
+        found.iter().filter_map(slot_of).collect()
     }
 
     fn ambiguity(&self, found: &[&(NodeId, &Volume)]) -> Error {

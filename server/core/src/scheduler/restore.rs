@@ -83,6 +83,10 @@ pub fn plan_restore(
         failure: String::new(),
     };
     transfer.message = describe(state, record, &transfer, &restore);
+    let empty = unfilled(&restore.volumes, &filled);
+    if !empty.is_empty() {
+        transfer.message += &format!(", but leaves {empty} empty");
+    }
     transfer.restore = Some(Box::new(restore));
 
     state.check_restore(record, &transfer)?;
@@ -106,7 +110,9 @@ fn restored_by(
     let mut restored = Vec::new();
     for spec in record.current().job.groups.values() {
         for borrowed in state.borrowed_volumes(&job.namespace, spec) {
-            let (name, other, found) = borrowed?;
+            let (name, other, found) = borrowed.map_err(|error| {
+                error.hint(format!("write `of: {target}` in job `{job}`, and `volume` if that has several"))
+            })?;
             if matches!(spec.volumes[name].source, VolumeSource::Of { restore: true, .. }) {
                 if other.key != owner.key || !found.belongs_to(&owner.key.name, target) {
                     return Err(mismatch());
@@ -168,14 +174,16 @@ fn replaced_volumes(
         return Ok(volumes);
     }
 
-    let is_filled = |volume: &Volume| filled.iter().any(|bound| bound.volume.source.overlaps(&volume.source));
+    let empty = unfilled(&transfer.volumes, filled);
+    if !allow_empty && !empty.is_empty() {
+        let message = format!("{empty} would be empty on the new node");
+        return Err(
+            Error::refused(message).hint("restore all volumes in the same job, or pass `--allow-empty`")
+        );
+    }
+
     for volume in &transfer.volumes {
         let name = volume.source.name();
-        if !allow_empty && !is_filled(volume) {
-            let message =
-                format!("{name} would be empty on the new node, because the restore does not fill it");
-            return Err(Error::refused(message).hint("restore it in the same job, or pass `--allow-empty`"));
-        }
         let mut declared = record.current().job.groups.values().flat_map(|spec| spec.volumes.values());
         if !declared.any(|other| other == volume) && !is_anonymous_volume_name(name) {
             let message = format!("only the previous node knows where the adopted volume {name} is mounted");
@@ -187,8 +195,18 @@ fn replaced_volumes(
 
     // An old copy fills the first volume.
     let mut volumes = transfer.volumes.clone();
-    volumes.sort_by_key(|volume| !is_filled(volume));
+    volumes.sort_by_key(|volume| !is_filled(volume, filled));
     Ok(volumes)
+}
+
+fn is_filled(volume: &Volume, filled: &[BoundVolume]) -> bool {
+    filled.iter().any(|bound| bound.volume.source.overlaps(&volume.source))
+}
+
+/// Lists the volumes that the restore leaves empty.
+fn unfilled(volumes: &[Volume], filled: &[BoundVolume]) -> String {
+    let empty = volumes.iter().filter(|volume| !is_filled(volume, filled));
+    Vec::from_iter(empty.map(|volume| volume.source.name())).join(", ")
 }
 
 fn describe(state: &State, record: &JobRecord, transfer: &Transfer, restore: &Restore) -> String {

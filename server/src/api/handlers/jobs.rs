@@ -100,7 +100,7 @@ async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
     let job = run_blocking(caller, move || Ok(check_canaries(&state, &job, now).map(|()| job)?)).await?;
     let key = job.key.clone();
     let found = super::volumes::find_existing(call, &job).await?;
-    let warnings = Vec::from_iter(DataSearch::new(&cluster.snapshot(), &job).warning());
+    let warnings = DataSearch::new(&cluster.snapshot(), &job).warnings();
     let kind =
         Kind::PutJob { job: Box::new(job), expected: put.expected_version, message: put.message, found };
     let result = call.write(kind).await?;

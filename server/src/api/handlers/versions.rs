@@ -172,7 +172,8 @@ impl Handler for PlanJob {
             let hidden = outcome.preempted.iter().filter(|(key, _)| !reader.can_see(key));
             let hidden: u32 = hidden.map(|(_, count)| count).sum();
             outcome.preempted.retain(|key, _| reader.can_see(key));
-            let warnings = views::service_collisions(&state, &job, |key| reader.can_see(key));
+            let mut warnings = views::service_collisions(&state, &job, |key| reader.can_see(key));
+            warnings.extend(server_core::scheduler::DataSearch::new(&state, &job).warnings());
             let mut plan = Plan { image_notes, warnings, ..views::plan(&state, &job, &outcome) };
             plan.preempted.extend((hidden > 0).then(|| ("other jobs".to_owned(), hidden)));
             Ok(plan)

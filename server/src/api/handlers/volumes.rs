@@ -116,8 +116,18 @@ async fn rebind(
     }
 
     let kind = Kind::RebindVolume { key: key.clone(), group, index, to };
-    let result = call.write_job(&key, kind).await?;
+    let mut result = call.write_job(&key, kind).await?;
     if let Some(node) = target {
+        for bound in
+            moved.iter().filter(|bound| state.volumes.unbound(bound.volume.source.name(), node).is_some())
+        {
+            let [old, new] = [node, bound.node].map(|node| state.node_name(node));
+            result.warnings.push(format!(
+                "{} on {old} was an old copy; unless you have updated it, the later writes are only on {new}",
+                bound.volume.source.name()
+            ));
+        }
+
         let volumes: Vec<Volume> = moved.into_iter().map(|bound| bound.volume).collect();
         accept(call, &key, node, &volumes).await?;
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::ids::JobKey;
 use proto::names::alloc_name;
 use proto::view::{TransferView, VolumeList, VolumeView};
-use server_core::state::volumes::{Phase, Transfer, Unbound};
+use server_core::state::volumes::{BoundVolume, Phase, Transfer, Unbound};
 use server_core::state::{Alloc, JobRecord, State};
 
 /// Builds the list of all volume bindings, sorted by job and slot, followed by the unbound volumes.
@@ -21,13 +21,29 @@ pub fn volume_list(state: &State, include: impl Fn(&JobKey) -> bool) -> VolumeLi
         sizes: Default::default(),
         state: String::from(match it.reason {
             Unbound::Old | Unbound::Replaced => "old copy",
-            Unbound::Incomplete => "incomplete copy",
+            Unbound::Incomplete | Unbound::Uncertain => "incomplete copy",
             Unbound::Purged => "purged",
         }),
     });
     let jobs = state.jobs.iter().filter(|(key, _)| include(key));
-    let items = jobs.flat_map(|(_, record)| of_job(state, record)).chain(unbound).collect();
+    let items = jobs
+        .flat_map(|(_, record)| of_job(state, record).chain(dropped(state, record)))
+        .chain(unbound)
+        .collect();
     VolumeList { items, next: None, revision: state.revision, warnings: Vec::new() }
+}
+
+fn dropped(state: &State, record: &JobRecord) -> Vec<VolumeView> {
+    let view = |BoundVolume { slot, node, volume, .. }| VolumeView {
+        namespace: record.key.namespace.clone(),
+        name: alloc_name(&record.key.name, &slot.0, slot.1),
+        node,
+        node_name: state.node_name(node),
+        volumes: vec![volume.source.name().to_owned()],
+        sizes: Default::default(),
+        state: "released".to_owned(),
+    };
+    record.dropped_volumes(&record.current().job).into_iter().map(view).collect()
 }
 
 fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = VolumeView> + 's {

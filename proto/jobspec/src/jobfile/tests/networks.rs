@@ -49,6 +49,8 @@ fn invalid_group_is_rejected() {
     }
 }
 
+const MOUNTS: &str = "mounts: [{volume: v, to: /v}]";
+
 #[test]
 fn groups_that_cannot_share_a_node_are_rejected() {
     for (a, b, expected) in [
@@ -58,16 +60,16 @@ fn groups_that_cannot_share_a_node_are_rejected() {
         ((SUBNET, ADDRESS), (SUBNET, ADDRESS), "already has the address 10.0.0.5"),
         ((SUBNET, JOINS), ("networks: {n: {}}", JOINS), "network `n` differently"),
         (
-            ("volumes: {v: {docker: vv}}", ""),
-            ("volumes: {v: {docker: vv, driver: x}}", ""),
+            ("volumes: {v: {docker: vv}}", MOUNTS),
+            ("volumes: {v: {docker: vv, driver: x}}", MOUNTS),
             "`vv` differently",
         ),
     ] {
         let error = job(a, b).expect_err(expected);
         assert!(error.contains(expected), "{expected}: {error}");
     }
-    let udp = "ports: {p: {static: 80, protocol: udp}}, volumes: {root: {path: /}}";
-    assert_eq!(job((PORT, ""), (udp, "")).err(), None);
+    let udp = "ports: {p: {static: 80, protocol: udp}}, volumes: {v: {path: /}}";
+    assert_eq!(job((PORT, ""), (udp, MOUNTS)).err(), None);
 }
 
 #[test]
@@ -75,7 +77,11 @@ fn only_settings_of_the_container_replace_it() {
     let group = |keys| job(keys, PLAIN).expect("valid").groups["a"].clone();
     for (before, after, is_in_place) in [
         ((SUBNET, JOINS), ("networks: {n: {}}", JOINS), false),
-        (("volumes: {v: {docker: vv}}", ""), ("volumes: {v: {docker: vv, external: true}}", ""), false),
+        (
+            ("volumes: {v: {docker: vv}}", MOUNTS),
+            ("volumes: {v: {docker: vv, external: true}}", MOUNTS),
+            false,
+        ),
         (("type: batch", ""), ("type: batch, rerun: true", ""), true),
     ] {
         assert_eq!(group(before).can_update_in_place(&group(after)), is_in_place, "{after:?}");

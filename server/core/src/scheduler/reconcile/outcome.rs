@@ -198,6 +198,10 @@ fn missed_deadline(
     if diff.steps.iter().any(|step| matches!(step, RolloutStep::HandOver(_))) {
         return None;
     }
+    // A restore keeps the job down on purpose, and its end restarts the deadline.
+    if record.active_transfer().is_some_and(|transfer| transfer.phase.is_restore()) {
+        return None;
+    }
     let deadline =
         current.deployment.progress_at.plus(spec.update.progress_deadline).plus(stop_time(state, record));
     if deadline > now {

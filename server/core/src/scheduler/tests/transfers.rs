@@ -95,3 +95,20 @@ fn restore_admits_only_its_job_and_ends_only_after_a_success() {
     }
     assert_eq!((settled_on(world), world.allocs_on(1).len()), (Some(1), 2));
 }
+
+#[test]
+fn long_restore_does_not_fail_a_deployment() {
+    let world = &mut running(db(1));
+    world.lose(world.node(0));
+    world.apply(Kind::RestartJob { key: key(), group: None, at_once: false });
+    let request = RestoreRequest { id: 1, target: "db".into(), ..Default::default() };
+    let restore =
+        plan_restore(&world.state, world.state.jobs.get(&key()).unwrap(), &request, world.state.now).unwrap();
+    assert!(step(world, Step::Begin(restore)) && step(world, Step::Emptied(Vec::new())));
+
+    world.advance(3_600_000);
+    assert_eq!(settled_on(world), None);
+    assert!(step(world, Step::Finish(Default::default())));
+    assert_eq!(settled_on(world), Some(1));
+    assert!(world.state.jobs.get(&key()).unwrap().current().deployment.is_successful());
+}

@@ -106,10 +106,9 @@ fn slot_waits_for_lost_node_and_returns_to_it() {
         (db_node(&world), wait_message(&world).as_str()),
         (None, "its volumes are on n0, which is down")
     );
-    assert!(
-        current_advice(&world)
-            .contains("n0; if the host will not return, run `minijob volume restore db --from FILE`")
-    );
+    assert!(current_advice(&world).contains(
+        "n0; if the host will not return, restore a backup with `minijob volume restore db --from FILE`"
+    ));
     let loss = world.state.all_events().filter(|event| event.kind == EventKind::Unplaceable);
     assert_eq!(loss.count(), 1, "the wait is reported once");
     // The node returns without the allocation, as after a reboot.
@@ -389,12 +388,13 @@ fn each_slot_has_its_own_binding() {
         "its volumes are on n0, which is down; its volumes are on n1, which is down"
     );
     assert!(apply_changed(&mut world, release(Some(1))));
+    world.register(3, vec![]);
     for _ in 0..3 {
         world.settle_healthy();
     }
     assert_eq!(
         (of(&world, 0), of(&world, 1)),
-        (Some(first), of(&world, 2)),
+        (Some(first), Some(world.node(3))),
         "slot 0 waits and slot 1 is rescheduled"
     );
     // Bindings survive scaling down and up again.
@@ -487,6 +487,10 @@ fn released_slot_waits_for_a_node_without_another_replica() {
     world.settle_healthy();
     assert_eq!(world.live("db").into_iter().filter(|id| world.alloc(*id).is_active()).count(), 2);
 
+    world.drain(1, None);
+    (0..4).for_each(|_| world.settle_healthy());
+    assert!(matches!(world.allocs_on(1)[..], [(_, true)]), "the released replica is still missing");
+
     world.register(3, vec![]);
     world.settle_healthy();
     assert_eq!(world.allocs_on(3), [("db.0".to_owned(), true)]);
@@ -509,4 +513,24 @@ fn drain_keeps_a_replica_while_another_is_down_unless_it_is_forced() {
         (0..6).for_each(|_| world.settle_healthy());
         assert_eq!(world.allocs_on(1), []);
     }
+}
+
+#[test]
+fn slots_of_a_purged_job_return_to_their_own_data() {
+    let mut world = World::new(3);
+    let found = vec![(("db".to_owned(), 0), world.node(2)), (("db".to_owned(), 1), world.node(0))];
+    world.apply(Kind::PutJob {
+        job: Box::new(db(2)),
+        expected: None,
+        message: String::new(),
+        found: found.clone(),
+    });
+    world.settle_healthy();
+
+    world.apply(Kind::StopJob { key: key(), purge: true });
+    (0..2).for_each(|_| world.settle_healthy());
+    assert_eq!(
+        crate::scheduler::DataSearch::new(&world.state, &db(2)).bindings(&Default::default()).unwrap(),
+        found
+    );
 }

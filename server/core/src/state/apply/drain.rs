@@ -29,6 +29,9 @@ impl State {
             }
             DrainStep::Cancel => {
                 let was_evacuating = self.cancel_evacuation(id, changes);
+                if was_evacuating {
+                    self.cancel_moves_from(id, changes);
+                }
                 self.cancel_drain(id, actor, changes) || was_evacuating
             }
             DrainStep::Evacuate(evacuation) => self.begin_evacuation(id, evacuation, changes),

@@ -242,7 +242,9 @@ impl State {
 
         let serving = self.active_allocs(record, &alloc.group).filter(|other| is_serving(other)).count();
         let missing = (record.count(&alloc.group) as usize).saturating_sub(serving);
-        let unavailable = record.volumes.iter().filter(|(group, index, node)| {
+        let released =
+            record.volumes.released.iter().map(|((group, index), node)| (group.as_str(), *index, *node));
+        let unavailable = record.volumes.iter().chain(released).filter(|(group, index, node)| {
             *group == &*alloc.group
                 && *node != alloc.node
                 && !self.occupant(record, group, *index).is_some_and(is_serving)

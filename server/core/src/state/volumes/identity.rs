@@ -2,7 +2,7 @@
 //! later one.
 
 use proto::ids::NodeId;
-use proto::model::{DataId, DataIds, Group, VolumeSource};
+use proto::model::{DataId, DataIds, Group, Job, Volume, VolumeSource};
 
 use super::{BoundVolume, JobVolumes};
 use crate::state::{Alloc, JobRecord, State};
@@ -20,6 +20,37 @@ impl JobVolumes {
 }
 
 impl JobRecord {
+    /// Returns the volumes in which a slot has data from an earlier version, and that `job` does not declare.
+    #[must_use]
+    pub fn dropped_volumes(&self, job: &Job) -> Vec<BoundVolume> {
+        let is_declared = |old: &Volume| {
+            job.groups
+                .values()
+                .flat_map(|spec| spec.volumes.values())
+                .any(|new| new.source.overlaps(&old.source))
+        };
+
+        let mut dropped: Vec<BoundVolume> = Vec::new();
+        for (group, index, node) in self.volumes.iter() {
+            let specs = self.versions.iter().filter_map(|version| version.job.groups.get(group));
+            for (name, volume) in specs.flat_map(|spec| &spec.volumes).filter(|(_, old)| !is_declared(old)) {
+                let bound = BoundVolume {
+                    slot: (group.to_owned(), index),
+                    node,
+                    name: name.clone(),
+                    volume: volume.clone(),
+                };
+                let location = bound.location();
+                if self.volumes.ids.contains_key(&location)
+                    && dropped.iter().all(|other| other.location() != location)
+                {
+                    dropped.push(bound);
+                }
+            }
+        }
+        dropped
+    }
+
     /// Returns the volumes in which the job's system groups have data. These have no bindings.
     #[must_use]
     pub fn system_volumes(&self) -> Vec<BoundVolume> {

@@ -30,8 +30,10 @@ pub enum Unbound {
     Old,
     /// The slot has gone on without this data, so no other copy may have the last writes.
     Replaced,
-    /// A move or a restore to this node has not finished.
+    /// A move to this node has not finished.
     Incomplete,
+    /// A restore was given up halfway. This is either the previous data or a part of the backup.
+    Uncertain,
     /// The job was purged. A new job may use the data.
     Purged,
 }
@@ -63,6 +65,7 @@ impl State {
         let job = &copy.job;
         match copy.reason {
             Unbound::Purged => Some(format!("job `{job}` was purged")),
+            Unbound::Uncertain => Some(format!("a restore of job `{job}` was given up halfway")),
             Unbound::Replaced => Some(format!("job `{job}` has gone on with other data")),
             Unbound::Old | Unbound::Incomplete if self.successor_of(copy).is_some() => None,
             Unbound::Old | Unbound::Incomplete => Some(format!("job `{job}` no longer has that volume")),
@@ -78,6 +81,17 @@ impl State {
         });
     }
 
+    /// A released slot may return to its data for as long as it has no other. Several could get each other's data.
+    fn may_return_to(&self, copy: &UnboundVolume, node: NodeId) -> bool {
+        let Some(released) = self.jobs.get(&copy.job).map(|record| &record.volumes.released) else {
+            return false;
+        };
+        let mut of_group = released.iter().filter(|((group, _), _)| *group == copy.slot.0);
+        copy.reason == Unbound::Replaced
+            && released.contains_key(&copy.slot)
+            && of_group.all(|(_, left)| *left == node)
+    }
+
     /// Returns the nodes on which `spec` would start with an old or incomplete copy of its data.
     #[must_use]
     pub fn nodes_with_stale_data(&self, namespace: &str, spec: &Group) -> BTreeSet<NodeId> {
@@ -86,10 +100,9 @@ impl State {
             self.volumes.unbound.range((name.clone(), NodeId(0))..=(name, NodeId(u64::MAX)))
         });
         let is_stale = |node: &NodeId, copy: &UnboundVolume| {
-            // A released slot may return to its data for as long as it has no other.
-            let released_from =
-                self.jobs.get(&copy.job).and_then(|record| record.volumes.released.get(&copy.slot));
-            copy.reason != Unbound::Purged && copy.job.namespace == namespace && released_from != Some(node)
+            copy.reason != Unbound::Purged
+                && copy.job.namespace == namespace
+                && !self.may_return_to(copy, *node)
         };
         let stale = copies.filter(|((_, node), copy)| is_stale(node, copy));
         stale.filter(|_| !spec.kind.is_per_node()).map(|((_, node), _)| *node).collect()

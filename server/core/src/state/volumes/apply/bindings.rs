@@ -6,6 +6,7 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, EventKind, Job, Subject, Volume, VolumeSource};
 use proto::names::alloc_name;
 
+use super::restore::UNKNOWN_DATA;
 use crate::state::apply::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
 use crate::state::table::retain;
@@ -54,7 +55,7 @@ impl State {
         let restore = record.active_transfer().filter(|it| it.phase.is_restore());
         for bound in self.bound_volumes(&record) {
             if restore.is_some_and(|it| it.slots.contains(&bound.slot) && !it.has_intact_data()) {
-                self.unbind(key, bound, Unbound::Incomplete);
+                self.unbind(key, bound, Unbound::Uncertain);
             } else if self.volumes.unbound.len() < MAX_UNBOUND {
                 self.unbind(key, bound, Unbound::Purged);
             }
@@ -66,7 +67,8 @@ impl State {
         let id = self.jobs.get(job).and_then(|record| record.volumes.ids.get(&location).copied());
 
         let BoundVolume { slot, volume, .. } = bound;
-        let id = if reason == Unbound::Incomplete { None } else { id };
+        let reason = if id == Some(UNKNOWN_DATA) { Unbound::Uncertain } else { reason };
+        let id = if matches!(reason, Unbound::Incomplete | Unbound::Uncertain) { None } else { id };
         let copy = UnboundVolume { job: job.clone(), slot, volume, reason, id, tag: None };
         self.volumes.unbound.insert(location, Arc::new(copy));
     }

@@ -6,7 +6,7 @@ use proto::view::NodeStatus;
 
 use crate::state::apply::ApplyResult;
 use crate::state::events::EventDraft;
-use crate::state::volumes::Evacuation;
+use crate::state::volumes::{Evacuation, Transfer};
 use crate::state::{Changes, DrainStep, State};
 
 impl State {
@@ -29,6 +29,13 @@ impl State {
     pub(in crate::state) fn cancel_evacuation(&mut self, node: NodeId, changes: &mut Changes) -> bool {
         self.set_condition(node, NodeStatus::DRAIN_FAILED, None, changes);
         self.volumes.evacuations.remove(&node).is_some()
+    }
+
+    pub(in crate::state) fn cancel_moves_from(&mut self, node: NodeId, changes: &mut Changes) {
+        let is_leaving = |transfer: &Transfer| transfer.phase.is_move() && transfer.from == node;
+        for key in self.jobs.keys_where(|record| record.active_transfer().is_some_and(is_leaving)) {
+            self.interrupt_transfer(&key, "the drain was canceled", changes);
+        }
     }
 
     /// Begins the drain, or raises a node condition, because nobody may be watching the command anymore.

@@ -88,6 +88,7 @@ impl State {
 
         let groups = self.jobs.get_mut(key).into_iter().flat_map(|record| record.groups.values_mut());
         for group in groups {
+            group.halts.clear();
             retain(&mut group.failed, |_, slot| selected.iter().all(|alloc| alloc.id != slot.last));
         }
         changes.jobs.insert(key.clone());

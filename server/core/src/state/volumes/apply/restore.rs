@@ -10,7 +10,7 @@ use crate::state::{Alloc, Changes, JobRecord, Outcome, Rejection, State};
 
 const ACTOR: &str = "volume restore";
 /// No volume has this identity, so its slot waits until a user restores it or accepts what it holds.
-const UNKNOWN_DATA: DataId = DataId { mark: Some(0), file_system: Some(0) };
+pub(super) const UNKNOWN_DATA: DataId = DataId { mark: Some(0), file_system: Some(0) };
 
 impl State {
     /// Checks what must not fail after the job has stopped.
@@ -94,7 +94,12 @@ impl State {
             let mut names: Vec<String> =
                 restore.volumes.iter().map(|volume| restore.old_copy(volume)).collect();
             names.retain(|name| self.volumes.unbound(name, transfer.to).is_some());
-            if !names.is_empty() {
+            if transfer.from != transfer.to {
+                message += &format!(
+                    "; the previous data stays on {} until `minijob volume rm`",
+                    self.node_name(transfer.from)
+                );
+            } else if !names.is_empty() {
                 message +=
                     &format!("; the previous data stays as {} until `minijob volume rm`", names.join(", "));
             }
@@ -147,7 +152,7 @@ impl State {
             }
         } else if self.nodes.get(&to).is_some() {
             self.list_old_copies(key, &transfer, &restore.volumes);
-            self.mark_copy(key, &transfer, to, Unbound::Incomplete);
+            self.mark_copy(key, &transfer, to, Unbound::Uncertain);
         }
 
         let has_previous_data = if from == to { is_reverted } else { self.nodes.get(&from).is_some() };

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{AllocState, DataIds, EventKind, Group, Severity, Subject};
+use proto::model::{AllocState, DataIds, DeploymentStatus, EventKind, Group, Severity, Subject};
 
 use crate::state::apply::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
@@ -62,6 +62,9 @@ impl State {
             self.record(changes, event.severity(severity));
         }
         if let Some(record) = self.jobs.get_mut(key) {
+            if is_event && record.current().deployment.status() == DeploymentStatus::Running {
+                record.deployment_mut().progress_at = self.now;
+            }
             record.volumes.transfer = Some(Arc::new(next));
         }
         changes.jobs.insert(key.clone());
@@ -70,6 +73,9 @@ impl State {
 
     fn begin_transfer(&self, record: &JobRecord, transfer: Transfer) -> Result<Transfer, Rejection> {
         fail_on(record.reject_if_transferring())?;
+        if record.purge {
+            return Err(Rejection::refused(format!("job `{}` is being purged", record.key)));
+        }
         self.check_plan(record, &transfer)?;
         if transfer.phase.is_restore() {
             self.check_restore(record, &transfer)?;
