@@ -80,7 +80,10 @@ impl Host {
     pub fn start_server(&mut self, flags: &[String]) {
         let (dir, name, listen) =
             (self.server_dir().display().to_string(), format!("s{}", self.number), self.server_address());
-        let mut args = vec!["server", "--listen", &listen, "--data-dir", &dir, "--name", &name];
+        let mut args = vec!["server", "--listen", &listen, "--data-dir", &dir];
+        if !flags.iter().any(|flag| flag == "--name") {
+            args.extend(["--name", &name]);
+        }
         args.extend(flags.iter().map(String::as_str));
         let command = self.command(self.minijob(&args));
         self.server = Some(Daemon::spawn(self.netns.enter(&command)));

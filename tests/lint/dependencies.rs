@@ -14,7 +14,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("rcgen", &["proto/pki"]),
     ("x509_parser", &["proto/pki"]),
     ("clap", &["cli/src"]),
-    ("reqwest", &["server/src/acme", "server/src/alerts", "client/src/artifacts"]),
+    ("reqwest", &["server/src/acme", "server/src/alerts", "server/src/backup", "client/src/artifacts"]),
     ("lettre", &["server/src/alerts"]),
     ("serde_saphyr", &["proto/jobspec"]),
 ];

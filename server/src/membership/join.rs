@@ -39,6 +39,10 @@ pub(super) async fn admit(membership: &Membership, joiner: &PeerInfo) -> Result<
             return Err(Error::refused(reason));
         }
         Admission::Add => {}
+        Admission::ReplaceIfGone(old) => {
+            remove_if_gone(membership, &old).await?;
+            return Err(Error::conflict(format!("server {} had to be removed first", old.name)));
+        }
         Admission::Replace(id) => {
             tracing::info!(server = name, "replacing a server that lost its data with an empty one");
             raft.remove(id).await.map_err(to_api_error)?;
@@ -51,6 +55,23 @@ pub(super) async fn admit(membership: &Membership, joiner: &PeerInfo) -> Result<
         "added a server as a learner; it becomes a voter once it has caught up"
     );
     Ok(())
+}
+
+/// Makes room for a new host that has only the name or only the address of a member.
+async fn remove_if_gone(membership: &Membership, old: &Server) -> Result<(), Error> {
+    let Server { id, name, addr } = old;
+    if *id == membership.shared.config.own.id
+        || membership.peer_info(addr).await.is_ok_and(|info| info.server.id == *id)
+    {
+        let reason = format!(
+            "server {name} is running at {addr}: give this server another --name and another address"
+        );
+        tracing::warn!(reason, "rejected a join request");
+        return Err(Error::refused(reason));
+    }
+
+    tracing::info!(server = name, "removing a server that does not answer, because a new one replaces it");
+    membership.shared.cluster.raft().remove(*id).await.map(drop).map_err(to_api_error)
 }
 
 /// Updates a member's address. Fails if the same server id still responds at the old address.

@@ -109,6 +109,12 @@ pub fn has_bootstrap_intent(data_dir: &std::path::Path) -> Result<bool, IntentEr
     intent::read(data_dir).map(|intent| intent.is_some())
 }
 
+/// Returns whether the server with this data directory has found an existing cluster to join.
+#[must_use]
+pub fn is_joining(data_dir: &std::path::Path) -> bool {
+    matches!(intent::read(data_dir), Ok(Some(RecordIntent::Join(_))))
+}
+
 impl Membership {
     /// Loads the bootstrap intent. The caller must then run [`Membership::run`].
     ///

@@ -51,6 +51,24 @@ fn restore_onto_new_servers_restarts_no_task() {
     assert!(before.iter().all(|pid| after.contains(pid)), "{before:?} {after:?}");
 }
 
+#[test]
+fn server_at_a_new_address_takes_a_name_only_when_its_owner_is_gone() {
+    let mut cluster = Cluster::new(4, 3);
+    cluster.bootstrap();
+
+    let mut flags = cluster.credentials.server_flags();
+    flags.extend(["--join", &cluster.addresses(), "--name", "s2"].map(str::to_owned));
+    cluster.hosts[3].start_server(&flags);
+    until(LONG_TIMEOUT, "the new server is refused", || {
+        let logs = cluster.hosts[3].server.as_ref().expect("it runs").logs();
+        if logs.contains("server s2 is running at") { Ok(()) } else { Err(logs) }
+    });
+
+    cluster.kill_host(2);
+    cluster.wait_output(&["server", "members"], &[&cluster.hosts[3].server_address()]);
+    cluster.wait_for_servers(3);
+}
+
 /// Returns the sorted IDs of the service's non-terminal allocations.
 fn ids(cluster: &Cluster) -> Vec<String> {
     let status = cluster.status("web").expect("the job exists");

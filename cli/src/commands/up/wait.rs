@@ -158,6 +158,10 @@ impl Probe {
 
     /// Returns whether the local server responds but has not joined a cluster yet.
     async fn is_bootstrapping(&self) -> bool {
+        // The other servers are up already, so a server that does not get in has failed.
+        if self.ca.as_ref().and_then(|ca| ca.parent()).is_some_and(server::membership::is_joining) {
+            return false;
+        }
         if self.ca.as_ref().is_some_and(|ca| !ca.exists()) {
             // The CA is created at bootstrap. Until then, only a TCP connection can be tested.
             return tokio::net::TcpStream::connect(&self.address).await.is_ok();

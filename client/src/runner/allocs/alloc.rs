@@ -309,10 +309,7 @@ impl Alloc {
                 self.apply_events(Vec::new()).await;
             }
             Message::Kill => self.kill().await,
-            Message::MarkAgain { attempts, delay } => {
-                self.mark_data_again(attempts, delay).await;
-                self.apply_events(Vec::new()).await;
-            }
+            Message::MarkAgain { attempts, delay } => self.mark_data_again(attempts, delay).await,
             Message::Marked(ids) => {
                 self.add_data(ids);
                 self.apply_events(Vec::new()).await;

@@ -26,6 +26,7 @@ impl Alloc {
         if attempts == self.attempts() && self.record.tasks.values().any(|task| task.pid != 0) {
             self.mark_data(false).await;
             self.schedule_marks(delay * 2);
+            self.apply_events(Vec::new()).await;
         }
     }
 

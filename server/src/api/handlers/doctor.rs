@@ -97,9 +97,10 @@ fn of_recovery(state: &State) -> Vec<Diagnosis> {
 /// Returns `None` for the alerts of jobs, and for those that [`of_state`] covers.
 fn of_alert(alert: Alert) -> Option<Diagnosis> {
     let (topic, fix) = match alert.kind {
-        AlertKind::NodeLost | AlertKind::MassLoss => {
-            (Topic::Nodes, "start the host and its agent, or remove it with `minijob node purge NAME`")
-        }
+        AlertKind::NodeLost | AlertKind::MassLoss => (
+            Topic::Nodes,
+            "start the host and its agent, run `minijob node replace NAME NEW`, or remove it with `minijob node purge NAME`",
+        ),
         _ if alert.node.is_some() => return None,
         AlertKind::DiskPressure => (Topic::Disks, "free space on the disk of that server's data directory"),
         AlertKind::CertificateExpiring if alert.subject.starts_with("tls ") => (

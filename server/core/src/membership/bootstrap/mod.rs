@@ -98,6 +98,8 @@ pub enum Admission {
     Add,
     /// Remove the member with this ID, which the server replaces, and add the server as a learner.
     Replace(u64),
+    /// Remove this member, which has the name or the address of the server, unless it still answers. Then decide again.
+    ReplaceIfGone(Server),
     /// Reject the request. Contains a human-readable reason.
     Refuse(String),
 }
@@ -154,16 +156,7 @@ pub fn admit(members: &[Server], joiner: &Server, has_log: bool) -> Admission {
         Some(member) if member.name == joiner.name && member.addr == joiner.addr => {
             Admission::Replace(member.id)
         }
-        Some(member) if member.name == joiner.name => Admission::Refuse(format!(
-            "the cluster already has a server {} at {}: give this server another --name, or, if the old server is \
-             permanently gone, run `minijob operator raft remove {}`",
-            member.name, member.addr, member.name
-        )),
-        Some(member) => Admission::Refuse(format!(
-            "server {} already uses the address {}: give this server another address, or, if the old server is \
-             permanently gone, run `minijob operator raft remove {}`",
-            member.name, member.addr, member.name
-        )),
+        Some(member) => Admission::ReplaceIfGone(member.clone()),
     }
 }
 

@@ -176,10 +176,9 @@ fn leader_admits_new_server_and_replaces_wiped_one() {
         other => panic!("{other:?}"),
     };
     assert!(refused(server(4), true).contains("was removed"));
-    assert!(
-        refused(Server { id: 9, name: "s2".into(), ..server(9) }, false).contains("operator raft remove s2")
-    );
-    assert!(refused(Server { id: 9, addr: server(2).addr, ..server(9) }, false).contains("another address"));
+    for joiner in [Server { name: "s2".into(), ..server(9) }, Server { addr: server(2).addr, ..server(9) }] {
+        assert_eq!(admit(&members, &joiner, false), Admission::ReplaceIfGone(server(2)));
+    }
 }
 
 #[test]
