@@ -162,6 +162,10 @@ impl History {
     }
 }
 
+fn put(job: Job, expected: Option<proto::ids::JobVersion>) -> Kind {
+    Kind::PutJob { job: Box::new(job), expected, message: "for anna".into(), found: Vec::new() }
+}
+
 fn history() -> History {
     let mut history = History { state: State::default(), log: Vec::new(), seq: 0, now: 1_700_000_000_000 };
     history.apply_internal(Kind::EstablishLeadership {
@@ -178,12 +182,6 @@ fn history() -> History {
         let identity = node_identity(number);
         history.apply_internal(Kind::RegisterNode { identity, reported: vec![], seen: None });
     }
-    let put = |job, expected| Kind::PutJob {
-        job: Box::new(job),
-        expected,
-        message: "for anna".into(),
-        found: Vec::new(),
-    };
     let mut web = job("web", 2);
     if let Some(group) = web.groups.get_mut("web") {
         group.ports = BTreeMap::from([("http".into(), Port::fixed(8080)), ("any".into(), Port::DYNAMIC)]);

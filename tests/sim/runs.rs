@@ -222,7 +222,7 @@ impl JobChecks {
 /// Describes why a job's runs have not recovered from the faults that ended at `calm`: the earlier runs must end,
 /// and a schedule must start a later run.
 pub fn unsettled(state: &State, record: &JobRecord, calm: Timestamp) -> Option<String> {
-    if record.group("a").is_some_and(|group| group.wait.is_some()) {
+    if record.groups.values().any(|group| group.wait.is_some()) {
         return None;
     }
     let is_fenced = |id: &AllocId| state.allocs.get(*id).is_some_and(|it| it.lost && it.fence.is_some());

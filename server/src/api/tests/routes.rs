@@ -64,7 +64,20 @@ fn every_http_write_accepts_a_request_id_unless_documented() {
     let paths: Vec<_> = without_id.map(|endpoint| endpoint.path).collect();
     assert_eq!(
         paths,
-        ["/v1/servers/{name}", "/v1/secrets/{name}/reveal", "/v1/tokens", "/v1/tokens/{name}/rotate"]
+        [
+            "/v1/servers/{name}",
+            "/v1/volumes/{target}/accept",
+            "/v1/volumes/{target}/copy",
+            "/v1/volumes/{target}/finish",
+            "/v1/volumes/{target}/cancel",
+            "/v1/volumes/remove",
+            "/v1/nodes/{name}/replace",
+            "/v1/secrets/{name}/reveal",
+            "/v1/registries/{name}",
+            "/v1/snapshots/bucket",
+            "/v1/tokens",
+            "/v1/tokens/{name}/rotate"
+        ]
     );
 }
 

@@ -178,6 +178,7 @@ fn http_body(path: &str) -> &'static str {
         "scale" => r#"{"count": 1}"#,
         "signal" => r#"{"signal": "HUP"}"#,
         "{name}" if path.contains("secrets") => r#"{"value": "password"}"#,
+        "{name}" if path.contains("registries") => r#"{"username": "ci", "password": "password"}"#,
         "move" => r#"{"node": "n1"}"#,
         "mutes" => r#"{"namespace": "shop", "target": "web"}"#,
         _ => "",
