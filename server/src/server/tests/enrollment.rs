@@ -368,15 +368,8 @@ async fn lying_agent_affects_only_its_own_node() {
     let _session = fixture.register(&honest, 1).await.unwrap();
     let (cluster, mut job) = (fixture.server().cluster(), server_core::testing::job("web", 1));
     job.groups.values_mut().for_each(|it| it.placement.constraints.push("node.name == 'n1'".into()));
-    cluster
-        .propose(Kind::PutJob {
-            job: Box::new(job),
-            expected: None,
-            message: String::new(),
-            found: Vec::new(),
-        })
-        .await
-        .unwrap();
+    let put = Kind::PutJob { job: Box::new(job), expected: None, message: String::new(), found: vec![] };
+    cluster.propose(put).await.unwrap();
     fixture.until("the job is placed", |_| cluster.snapshot().allocs.iter().next().is_some()).await;
     let (id, epoch) =
         (cluster.snapshot().allocs.iter().next().unwrap().0, cluster.snapshot().cluster_epoch.unwrap());

@@ -145,12 +145,8 @@ fn apply_op(world: &mut World, number: u128, op: Op) {
                     task.env.insert("release".into(), release.to_string());
                 }
             }
-            let kind = Kind::PutJob {
-                job: Box::new(spec),
-                expected: None,
-                message: "why not".into(),
-                found: Vec::new(),
-            };
+            let message = "why not".into();
+            let kind = Kind::PutJob { job: Box::new(spec), expected: None, message, found: Vec::new() };
             let request = proto::ids::RequestId(number + 1);
             world.state.apply(Command {
                 now: world.state.now,
