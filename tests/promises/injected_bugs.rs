@@ -147,11 +147,14 @@ impl Bug {
 #[test]
 fn each_promise_detects_its_bug() {
     for (promise, bug) in BUGS {
-        let is_detected =
-            (0..SEEDS).map(generate::script).filter(|script| bug.may_show_in(script)).any(|script| {
-                let is_broken = |bug| world::run(&script, bug, false).violations.contains_key(promise);
-                is_broken(bug) && !is_broken(Bug::None)
-            });
-        assert!(is_detected, "the promise `{promise}` does not detect {bug:?}");
+        let detects = |seed: &u64| {
+            let script = generate::script(*seed);
+            let is_broken = |bug| world::run(&script, bug, false).violations.contains_key(promise);
+            bug.may_show_in(&script) && is_broken(bug) && !is_broken(Bug::None)
+        };
+        let seed = (0..SEEDS)
+            .find(detects)
+            .unwrap_or_else(|| panic!("the promise `{promise}` does not detect {bug:?}"));
+        println!("{promise}: seed {seed}");
     }
 }

@@ -181,6 +181,7 @@ impl JobChecks {
         }
         self.unreachable.retain(|id, lost_at| {
             let alloc = state.allocs.get(*id).filter(|it| it.lost && !it.is_terminal() && !record.stopped);
+            let alloc = alloc.filter(|it| !is_ended_by_restore(step, it));
             alloc.is_some_and(|it| now.since(*lost_at) < it.fence.unwrap_or(state.settings.lost_run_timeout))
         });
     }
@@ -204,7 +205,8 @@ impl JobChecks {
         for alloc in present(step.after, record).filter(was_running) {
             let Desired::Stop(reason) = alloc.desired else { continue };
             let is_replaced = self.may_replace && alloc.run < Some(record.runs.last_id);
-            let is_requested = step.command.kind == Kind::RestartAlloc { alloc: alloc.id };
+            let is_requested = step.command.kind == Kind::RestartAlloc { alloc: alloc.id }
+                || is_ended_by_restore(step, alloc);
             let is_displaced = reason == NodeLost
                 && (alloc.fence.is_some()
                     || record.is_tied_to_data(alloc)
@@ -217,6 +219,11 @@ impl JobChecks {
         }
         Ok(())
     }
+}
+
+/// A restore that fails or is canceled ends the run that it has started.
+fn is_ended_by_restore(step: &Step<'_>, alloc: &Alloc) -> bool {
+    matches!(step.command.kind, Kind::TransferVolumes { .. }) && alloc.job.name.starts_with("restore")
 }
 
 /// Describes why a job's runs have not recovered from the faults that ended at `calm`: the earlier runs must end,

@@ -268,7 +268,7 @@ fn volumes_can_be_released_or_moved() {
     assert_output(
         &server,
         &["volume", "release", "db"],
-        "db: volumes released; it can start on any node without its previous data\n",
+        "db: volumes released; it can start on any node, and has its previous data only on the same one\n",
     );
     assert_requested(&server, "ReleaseVolume");
     assert_requested(&server, r#""target":"db","namespace":"default""#);

@@ -96,7 +96,7 @@ impl State {
             }
         }
         changes.jobs.insert(after.job.as_ref().clone());
-        self.observe_volumes(&before, &after, status.data);
+        self.observe_volumes(&before, &after, status.data, changes);
         self.record_task_events(&before, &after, changes);
         let is_changed =
             before.passing_since != after.passing_since || before.is_passing() != after.is_passing();

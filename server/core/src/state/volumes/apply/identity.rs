@@ -10,17 +10,23 @@ use crate::state::{Alloc, Changes, State};
 
 impl State {
     /// Applies what a status report says about the volumes of an allocation.
-    pub(in crate::state) fn observe_volumes(&mut self, before: &Alloc, after: &Alloc, data: DataIds) {
+    pub(in crate::state) fn observe_volumes(
+        &mut self,
+        before: &Alloc,
+        after: &Alloc,
+        data: DataIds,
+        changes: &mut Changes,
+    ) {
         if (!before.has_started() && after.has_started()) || before.kept_volumes().ne(after.kept_volumes()) {
             self.bind_volumes(after.id);
         }
-        self.observe_data(after.id, data);
+        self.observe_data(after.id, data, changes);
         self.note_restore_result(after.id);
     }
 
     /// Records the data of the volumes that an allocation has used for the first time. A report never changes a known
     /// identity.
-    fn observe_data(&mut self, id: AllocId, mut reported: DataIds) {
+    fn observe_data(&mut self, id: AllocId, mut reported: DataIds, changes: &mut Changes) {
         let Some(alloc) = self.allocs.get(id).filter(|alloc| !alloc.lost && !reported.is_empty()) else {
             return;
         };
@@ -42,6 +48,12 @@ impl State {
             dropped.retain(|name| spec.data_volumes().all(|volume| volume.source.name() != name));
         }
 
+        if reported.is_empty() && dropped.is_empty() {
+            return;
+        }
+
+        // The other allocations with these volumes must verify them too.
+        changes.nodes.node(alloc.node);
         let Some(record) = self.jobs.get_mut(&alloc.job) else { return };
         record.volumes.set_ids(alloc.node, reported);
         for name in dropped {
