@@ -8,10 +8,11 @@ use server_core::alerts::{Observed, routing};
 use server_core::state::{AlertChange, Command, DrainStep, Kind, State};
 
 use crate::agents::node_id;
+use crate::injected_bugs::Bug;
 use crate::job;
 use crate::promises::Event;
 use crate::script::Action;
-use crate::world::World;
+use crate::world::{RECOVERY_TIME, World};
 
 const TIMEOUT: Duration = Duration::from_secs(200);
 /// Stops the copies that no other node can take.
@@ -61,9 +62,15 @@ impl Alerter {
         let (deadline, maintenance_timeout) = (Some(DEADLINE), Some(TIMEOUT));
         let step = DrainStep::Begin { deadline, maintenance_timeout, message: String::new() };
         world.apply(Kind::DrainNode { node: node_id(node), step });
-        while world.copies.iter().any(|copy| copy.node == node) {
+
+        // The drain waits for the other replicas, which an injected bug can keep from starting.
+        let give_up_at = world.now().plus(RECOVERY_TIME);
+        let is_empty = |world: &World| world.copies.iter().all(|copy| copy.node != node);
+        while !is_empty(world) && world.now() < give_up_at {
             self.sleep(world, EVALUATION_INTERVAL);
         }
+        assert!(is_empty(world) || world.bug != Bug::None, "the drain of n{node} does not end");
+
         world.act(&Action::Disconnect(node));
     }
 }

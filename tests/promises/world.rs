@@ -22,7 +22,7 @@ use crate::servers::{CLUSTER_EPOCH, Servers};
 /// The time that agents take to find a new leader.
 const REGISTRATION_DELAY: Duration = Duration::from_millis(800);
 /// Enough to replace all copies twice with slow stops, after the longest reschedule delay.
-const RECOVERY_TIME: Duration = Duration::from_secs(1500);
+pub const RECOVERY_TIME: Duration = Duration::from_secs(1500);
 /// The most commands that the leader may propose without time passing.
 const PROPOSALS_AT_ONCE: usize = 200;
 

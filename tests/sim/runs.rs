@@ -223,7 +223,9 @@ impl JobChecks {
 
 /// A restore that fails or is canceled ends the run that it has started.
 fn is_ended_by_restore(step: &Step<'_>, alloc: &Alloc) -> bool {
-    matches!(step.command.kind, Kind::TransferVolumes { .. }) && alloc.job.name.starts_with("restore")
+    let is_by_transfer = matches!(step.command.kind, Kind::TransferVolumes { .. })
+        || alloc.desired == Desired::Stop(StopReason::VolumeTransfer);
+    is_by_transfer && alloc.job.name.starts_with("restore")
 }
 
 /// Describes why a job's runs have not recovered from the faults that ended at `calm`: the earlier runs must end,

@@ -72,7 +72,7 @@ fn docker_crash_under_load_loses_and_duplicates_nothing() {
         );
         format!(
             "name: {name}\ntype: {kind}\ncount: {count}\nimage: {IMAGE}\nargs: [sh, -c, {}]\nresources: {{cpu: 1m, memory: 1MiB, memory_limit: none}}\n\
-             volumes: {{notes: {{path: {notes_dir}}}}}\nmounts: [{{volume: notes, to: /notes}}]\ndocker: {{network: host}}\nrestart: {{attempts: -1, delay: 200ms}}\n",
+             volumes: {{notes: {{path: {notes_dir}, multi_writer: true}}}}\nmounts: [{{volume: notes, to: /notes}}]\ndocker: {{network: host}}\nrestart: {{attempts: -1, delay: 200ms}}\n",
             json!(script)
         )
     };
