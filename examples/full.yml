@@ -25,7 +25,7 @@ groups:
       admin: {static: 8099}
     routes:
       - api.example.com
-      - {host: example.com, path: /api, port: http, strip_prefix: true, allow_ips: [10.0.0.0/8], tls: auto}
+      - {host: example.com, path: /api, port: http, strip_prefix: true, allow_ips: [10.0.0.0/8], tls: auto, timeout: 2m}
       - {host: old.example.com, redirect: "https://api.example.com"}
       # With secrets:
       # - {host: "*.example.org", basic_auth: users, tls: {certificate: site-cert, key: site-key}}

@@ -68,7 +68,7 @@ const RULES: &[Rule] = &[
     Rule(Only("why"), With("--at"), "--stale", "cannot be used with `--at`, because only the leader can read the history"),
     Rule(Only("schema, audit, whoami, node *, join-token *, token *, operator *, server *, agent, registrator, up, \
                down, doctor, context *, completion, man, version, volume rm, alert, alert list, alert history, \
-               alert status, alert export, alert add *, alert apply, alert remove, alert test, alert ack"),
+               alert status, alert export, alert add *, alert apply, alert remove, alert test, alert ack, alert heartbeat"),
         Always, "--namespace", "has no effect, because this command is not limited to a namespace"),
     Rule(Only("ui"), Without("job"), "--namespace", "applies only to a job: `minijob ui JOB`"),
     Rule(Only("completion, man, volume export"), Always, "--json", "has no effect, because this command cannot print JSON"),

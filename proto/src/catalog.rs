@@ -80,8 +80,18 @@ pub struct CopyEntry {
     /// Whether the servers allow connections to the group's address to reach this copy. False once they have decided
     /// to stop it, and for a canary that must wait for its promotion. The copy's node decides its health.
     pub is_eligible: bool,
+    /// A copy with a fault is tried last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<CopyFault>,
     /// The copy's services that passed their checks in the last report. Only templates read them.
     pub services: Vec<ServiceEntry>,
+}
+
+/// The part of a copy that fails, as far as the servers know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyFault {
+    Checks,
+    Requests,
 }
 
 /// An entry of a group's `services`, as one copy provides it.

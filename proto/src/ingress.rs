@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::binary;
-use crate::ids::JobKey;
+use crate::ids::{AllocId, JobKey};
 use crate::model::{Route, RouteTls};
 
 /// Everything that an ingress node needs besides the service catalog.
@@ -89,35 +89,49 @@ impl RouteEntry {
 }
 
 /// The upper bounds of the latency histogram, in milliseconds. The last bucket has no bound.
-pub const LATENCY_BOUNDS_MS: [u64; 12] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
+pub const LATENCY_BOUNDS_MS: [u64; 22] = [
+    1, 5, 10, 25, 50, 75, 100, 150, 250, 350, 500, 750, 1000, 1500, 2500, 3500, 5000, 7500, 10_000, 15_000,
+    30_000, 60_000,
+];
 
 /// The responses of one route in some period. The latency is the time until the response's header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Traffic {
     /// The number of responses by status class, from 1xx to 5xx.
     pub responses: [u64; 5],
+    /// The requests that their clients gave up while no copy was answering.
+    pub unanswered: u64,
     /// The number of responses in each bucket of [`LATENCY_BOUNDS_MS`]. The counts are not cumulative.
     pub latencies: [u64; LATENCY_BOUNDS_MS.len() + 1],
     pub total_micros: u64,
+    pub max_micros: u64,
 }
 
 impl Traffic {
-    pub fn record(&mut self, status: u16, latency: Duration) {
-        self.responses[usize::from(status / 100).clamp(1, 5) - 1] += 1;
+    /// Without a status, the request counts as unanswered.
+    pub fn record(&mut self, status: Option<u16>, latency: Duration) {
+        match status {
+            Some(status) => self.responses[usize::from(status / 100).clamp(1, 5) - 1] += 1,
+            None => self.unanswered += 1,
+        }
+
         let bucket = LATENCY_BOUNDS_MS.partition_point(|bound| Duration::from_millis(*bound) < latency);
         self.latencies[bucket] += 1;
         self.total_micros += latency.as_micros() as u64;
+        self.max_micros = self.max_micros.max(latency.as_micros() as u64);
     }
 
     pub fn add(&mut self, other: &Self) {
         let sums = self.responses.iter_mut().chain(&mut self.latencies).chain([&mut self.total_micros]);
         let counts = other.responses.iter().chain(&other.latencies).chain([&other.total_micros]);
         sums.zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(*count));
+        self.unanswered = self.unanswered.saturating_add(other.unanswered);
+        self.max_micros = self.max_micros.max(other.max_micros);
     }
 
     #[must_use]
     pub fn requests(&self) -> u64 {
-        self.responses.into_iter().fold(0, u64::saturating_add)
+        self.responses.into_iter().fold(self.unanswered, u64::saturating_add)
     }
 
     #[must_use]
@@ -133,5 +147,80 @@ pub struct TrafficByRoute(pub BTreeMap<String, Traffic>);
 impl TrafficByRoute {
     pub fn add(&mut self, other: &Self) {
         other.0.iter().for_each(|(route, traffic)| self.0.entry(route.clone()).or_default().add(traffic));
+    }
+}
+
+/// What a node has seen of a copy from the outside. A later variant overrides an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum CopyState {
+    /// The servers have lost the copy's node, but that node still offers the copy to its peers.
+    Reachable,
+    /// It has just answered a request.
+    Serving,
+    /// Requests have failed or are late, and the ingress has not confirmed a fault yet.
+    Suspected,
+    /// The ingress cannot reach the copy's node.
+    Unreachable,
+    /// It answers with server errors.
+    Errors,
+    Unanswered,
+}
+
+impl CopyState {
+    #[must_use]
+    pub fn is_failure(self) -> bool {
+        self > Self::Suspected
+    }
+}
+
+/// The state of a copy, with its evidence. The greater of two verdicts is the worse one.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Verdict {
+    pub state: CopyState,
+    /// The share of the examined requests that have failed.
+    pub failed_percent: u8,
+    /// Describes a failure, such as `GET shop.example.com/ got no response in 10s`.
+    pub message: String,
+}
+
+impl From<CopyState> for Verdict {
+    fn from(state: CopyState) -> Self {
+        Self { state, failed_percent: 0, message: String::new() }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verdicts(pub BTreeMap<AllocId, Verdict>);
+
+/// Keeps the worst verdict of each copy.
+impl FromIterator<(AllocId, Verdict)> for Verdicts {
+    fn from_iter<I: IntoIterator<Item = (AllocId, Verdict)>>(all: I) -> Self {
+        let mut worst = BTreeMap::new();
+        for (alloc, verdict) in all {
+            if worst.get(&alloc).is_none_or(|known| *known < verdict) {
+                worst.insert(alloc, verdict);
+            }
+        }
+        Self(worst)
+    }
+}
+
+/// The observations of a node since its last report. It repeats a verdict every second while that applies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TrafficReport {
+    pub routes: TrafficByRoute,
+    pub copies: Verdicts,
+}
+
+impl TrafficReport {
+    pub fn add(&mut self, later: &Self) {
+        self.routes.add(&later.routes);
+        self.copies.0.extend(later.copies.0.clone());
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.routes.0.is_empty() && self.copies.0.is_empty()
     }
 }

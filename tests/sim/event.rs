@@ -59,11 +59,15 @@ pub enum Event {
     /// The health checks on a machine fail for a short time.
     FailChecks(usize),
     /// The templates of a job render differently than at the start of its tasks, or the same again.
-    Render { job: String, changed: bool },
+    Render {
+        job: String,
+        changed: bool,
+    },
     /// The wall clocks of all servers are set to this many milliseconds ahead of the true time.
     SetClocks(i64),
     /// The user or the leader works on the volumes.
     UseVolumes,
+    WatchHangs,
     /// A random fault is injected.
     Fault,
     /// Fault injection ends.

@@ -62,6 +62,7 @@ impl Count {
             RolloutReason::Drain => step.before.nodes.is_draining(old.node),
             RolloutReason::Deployment => old.spec_version != new.spec_version,
             RolloutReason::Template => old.tasks.iter().any(|task| task.templates_changed),
+            RolloutReason::Hang => old.hangs(),
             RolloutReason::Rebalance => record.rebalance.moves.contains_key(&old.id),
         });
         ensure(INVARIANT, has_cause && matches!(step.command.kind, Kind::ApplyPlan(_)), || {
@@ -74,7 +75,7 @@ impl Count {
         {
             self.limited.insert(new.id);
             let same = peers().filter(|alloc| alloc.replacement().is_some_and(|it| it.cause == cause));
-            let limit = if cause == RolloutReason::Drain {
+            let limit = if matches!(cause, RolloutReason::Drain | RolloutReason::Hang) {
                 group.migrate.max_parallel
             } else {
                 group.update.max_parallel

@@ -9,6 +9,7 @@ use std::time::Duration;
 use jobspec::alertfile::{self, Alerting};
 use proto::ids::JobKey;
 use proto::model::{Action, AlertKind, DeploymentStatus, Health, Liveness};
+use proto::names::group_name;
 use proto::time::Timestamp;
 use server_core::alerts::conditions::subject_of_job;
 use server_core::alerts::{Observed, routing};
@@ -88,8 +89,17 @@ impl Alerter {
         ensure(INVARIANT, subjects.len() == open.len(), || format!("a subject has two open alerts: {open:?}"))
     }
 
-    /// Returns the number of notifications about a job once the longest delay for an outage has passed.
-    fn notifications_after_delays(&self, state: &State, key: &JobKey) -> Result<u64, Violation> {
+    /// Returns whether the alert of a lost node lists a group as down.
+    fn lists_as_down(&self, key: &JobKey, group: &str) -> bool {
+        let line = format!("still down: {}.", group_name(&key.name, group));
+        let notified = self.alerting.alerts.open.values().filter(|alert| alert.kind == AlertKind::NodeLost);
+        notified
+            .flat_map(|alert| &alert.details)
+            .any(|it| it.starts_with(&line) || it.ends_with("more groups"))
+    }
+
+    /// Returns the alerting after the longest delay for an outage of a job.
+    fn after_delays(&self, state: &State, key: &JobKey) -> Result<Self, Violation> {
         let (mut later, jobs) = (self.clone(), BTreeSet::from([key.clone()]));
         // An outage may be planned until the timeout of a maintenance.
         let ends = state.nodes.iter().filter_map(|(_, node)| node.maintenance_until);
@@ -97,7 +107,7 @@ impl Alerter {
         for seconds in [40, 340, 380] {
             later.route(state, &jobs, start.plus(Duration::from_secs(seconds)))?;
         }
-        Ok(later.notifications_of(key))
+        Ok(later)
     }
 }
 
@@ -173,8 +183,10 @@ impl HealthAndAlerts {
         self.seen_alerts
             .extend(open.values().flat_map(|alert| alert.causes.values()).map(|cause| cause.kind));
         for (key, (group, before)) in down {
-            let is_notified = self.alerter.notifications_of(key) > before
-                || self.alerter.notifications_after_delays(state, key)? > before;
+            let has_notified =
+                |it: &Alerter| it.notifications_of(key) > before || it.lists_as_down(key, &group);
+            let is_notified =
+                has_notified(&self.alerter) || has_notified(&self.alerter.after_delays(state, key)?);
             ensure(outages::INVARIANT, is_notified, || {
                 format!("group {group} of {key} is down without a notification; the open alerts are {open:?}")
             })?;

@@ -26,6 +26,7 @@ mod fence_exclusion;
 mod fences;
 mod freeze;
 mod group_count;
+mod hangs;
 mod health_and_alerts;
 mod healthy_minimum;
 mod injected_bugs;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proto::model::{Desired, StopReason};
-use server_core::state::{Alloc, DrainStep, Kind, Role, Stage};
+use server_core::state::{Alloc, DrainStep, Kind, Role, Stage, WatchdogStep};
 
 use crate::invariants::{Step, ensure};
 use crate::sim::Violation;
@@ -106,6 +106,7 @@ fn check_desired(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Viola
         Kind::StartRun { .. } | Kind::AdvanceSchedules(_) => {
             after.desired == Desired::Stop(StopReason::Replaced)
         }
+        Kind::Watchdog(steps) => steps.contains(&WatchdogStep::Evict(before.id)),
         Kind::RestartAlloc { alloc } => *alloc == before.id,
         Kind::DrainNode { node, step: DrainStep::Advance } => *node == before.node,
         Kind::NodeLiveness(_) => {
@@ -129,5 +130,7 @@ fn check_desired(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Viola
     })?;
     let lost = after.lost && !before.lost;
     let by_absence = matches!(kind, Kind::NodeLiveness(_) | Kind::RegisterNode { .. });
-    ensure(INVARIANT, !lost || by_absence, || format!("{kind:?} marked {id} as lost"))
+    let is_given_up =
+        matches!(kind, Kind::Watchdog(steps) if steps.contains(&WatchdogStep::GiveUp(before.id)));
+    ensure(INVARIANT, !lost || by_absence || is_given_up, || format!("{kind:?} marked {id} as lost"))
 }

@@ -1,5 +1,5 @@
 //! No outage is hidden: if a group of a service loses its last healthy allocation, a notification about the job
-//! follows, whatever alerts are already open.
+//! or its lost node follows, whatever alerts are already open.
 //!
 //! Outages are found from the allocations alone. Some notifications are delayed for longer than a run lasts, so
 //! the check lets time pass in a copy of the alerting state while the outage continues.

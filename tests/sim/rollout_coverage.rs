@@ -47,6 +47,7 @@ impl RolloutCoverage {
                     RolloutReason::Deployment => "handover",
                     RolloutReason::Drain => "drain handover",
                     RolloutReason::Template => "template handover",
+                    RolloutReason::Hang => "handover after a hang",
                     RolloutReason::Rebalance => "rebalance handover",
                 });
             }

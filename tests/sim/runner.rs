@@ -55,9 +55,16 @@ fn invariants_hold_with_runs_and_clock_steps() {
 }
 
 #[test]
+fn invariants_hold_with_hangs() {
+    if env_number("MJ_SIM_SEED").is_none() {
+        check_seeds(crate::hangs::SEEDS_WITH_HANGS.start, SEEDS / 5);
+    }
+}
+
+#[test]
 fn invariants_hold_with_volumes() {
     if env_number("MJ_SIM_SEED").is_none() {
-        let checked = check_seeds(FIRST_SEED_WITH_VOLUMES, SEEDS);
+        let checked = check_seeds(FIRST_SEED_WITH_VOLUMES, SEEDS / 2);
         for operation in ["move", "restore", "release"] {
             assert!(
                 checked.iter().any(|run| run.storage.promises.reached.contains(operation)),

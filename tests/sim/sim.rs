@@ -137,6 +137,9 @@ impl Sim {
         for _ in 0..self.rng.faults.below(3) {
             self.queue.at(self.rng.faults.within(6000, FAULT_PERIOD), Event::Join);
         }
+        if crate::hangs::SEEDS_WITH_HANGS.contains(&self.seed) {
+            self.queue.at(4000, Event::WatchHangs);
+        }
         if self.seed >= FIRST_SEED_WITH_VOLUMES {
             self.schedule_volumes();
         } else {
@@ -197,6 +200,7 @@ impl Sim {
             Event::FailChecks(machine) => self.fail_checks(machine),
             Event::Render { job, changed } => self.render(&job, changed),
             Event::SetClocks(error_ms) => self.set_clocks(error_ms),
+            Event::WatchHangs => self.watch_hangs(),
             Event::UseVolumes => self.use_volumes(),
             Event::Fault => self.fault(),
             Event::EndFaults => self.end_faults(),

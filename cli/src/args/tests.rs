@@ -90,6 +90,7 @@ alert add alertmanager http://h | CLUSTER --name
 alert add command -- c          | CLUSTER --name
 alert apply f                   | CLUSTER --check
 alert apply f --check           | --json
+alert heartbeat http://h        | CLUSTER
 alert remove c                  | CLUSTER
 alert test c                    | CLUSTER
 alert ack 1                     | CLUSTER

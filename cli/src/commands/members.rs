@@ -90,6 +90,7 @@ mod tests {
             lag: None,
             version: None,
             free_disk: None,
+            data_dir: None,
             certificate_expires_at: None,
             clock_offset_ms: None,
         };

@@ -182,7 +182,7 @@ fn build_config(options: &Options) -> Result<Config, Error> {
             Some(address) => (address.clone(), AddressSource::Configured),
             None => match address::toward(&config.servers) {
                 Some(address) => (address.to_string(), AddressSource::Route),
-                None => ("127.0.0.1".to_owned(), AddressSource::Provisional),
+                None => ("127.0.0.1".to_owned(), AddressSource::Route),
             },
         };
     if options.registrator.containers {
@@ -236,7 +236,7 @@ async fn initial_docker_status(status: &mut watch::Receiver<docker::Status>) -> 
 }
 
 /// Waits until the status differs from the one reported to the servers. An outage counts only after a grace
-/// period, so that a Docker upgrade does not remove system jobs from this node.
+/// period, so that a Docker upgrade does not make the node register again.
 async fn status_change(
     status: &mut watch::Receiver<docker::Status>,
     reported: Option<docker::Status>,

@@ -554,6 +554,7 @@ fn server_members_and_alloc_status_show_current_state() {
         lag: Some(0),
         version,
         free_disk: None,
+        data_dir: None,
         certificate_expires_at: None,
         clock_offset_ms: None,
     };

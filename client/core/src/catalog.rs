@@ -137,7 +137,8 @@ mod tests {
     }
 
     fn copy(id: u64) -> Update {
-        let entry = CopyEntry { node: NodeId(1), slot: 0, is_eligible: true, services: Vec::new() };
+        let entry =
+            CopyEntry { node: NodeId(1), slot: 0, is_eligible: true, fault: None, services: Vec::new() };
         Update::Copy(web(), AllocId(id), Some(entry))
     }
 

@@ -13,7 +13,7 @@ use client_core::names::local::Description;
 use proto::catalog::Change;
 use proto::encoding;
 use proto::ids::{AllocId, NodeId};
-use proto::ingress::{TrafficByRoute, Value};
+use proto::ingress::{TrafficReport, Value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -105,8 +105,8 @@ pub enum Event {
     },
     Done(u64),
     Problems(BTreeMap<String, String>),
-    /// The responses of an ingress process since its last report.
-    Traffic(TrafficByRoute),
+    /// What the process has seen of routes and copies since its last report.
+    Traffic(TrafficReport),
     /// A successor has taken over. The process exits after its last connection.
     Retired,
 }

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use client_core::names::LocalAlloc;
 use proto::catalog::{Catalog, Change, GroupKey};
 use proto::ids::{AllocId, NodeId};
-use proto::ingress::TrafficByRoute;
+use proto::ingress::TrafficReport;
 use tokio::sync::watch;
 
 #[derive(Debug)]
@@ -26,17 +26,19 @@ pub struct Tables {
 
 /// Adds up the traffic of routes until it is passed on. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct UnreportedTraffic(watch::Sender<TrafficByRoute>);
+pub struct UnreportedTraffic(watch::Sender<TrafficReport>);
 
 impl UnreportedTraffic {
-    pub fn add(&self, traffic: &TrafficByRoute) {
-        self.0.send_modify(|sum| sum.add(traffic));
+    pub fn add(&self, traffic: &TrafficReport) {
+        if !traffic.is_empty() {
+            self.0.send_modify(|sum| sum.add(traffic));
+        }
     }
 
     /// Waits until there is traffic, and removes it. This method is cancel safe.
-    pub async fn take(&self) -> TrafficByRoute {
-        self.0.subscribe().wait_for(|sum| !sum.0.is_empty()).await.ok();
-        self.0.send_replace(TrafficByRoute::default())
+    pub async fn take(&self) -> TrafficReport {
+        self.0.subscribe().wait_for(|sum| !sum.is_empty()).await.ok();
+        self.0.send_replace(TrafficReport::default())
     }
 }
 

@@ -200,16 +200,16 @@ fn of_disks(disks: &[Disk], seconds: u64) -> impl Iterator<Item = (String, Usage
 
 /// An idle route is recorded too, so that it does not look like a gap.
 fn of_routes(context: &Context, seconds: u64) -> Vec<(String, UsageTotals)> {
-    let reported = context.unrecorded_traffic.take().now_or_never().unwrap_or_default();
+    let reported = context.unrecorded_traffic.take().now_or_never().unwrap_or_default().routes;
     let describe = |name: String| {
         let traffic = reported.0.get(&name).copied().unwrap_or_default();
         let totals = UsageTotals {
             seconds,
             requests: traffic.requests(),
             client_errors: traffic.responses[3],
-            server_errors: traffic.server_errors(),
+            server_errors: traffic.server_errors() + traffic.unanswered,
             latency_us: traffic.total_micros,
-            peak_latency_us: traffic.total_micros / traffic.requests().max(1),
+            peak_latency_us: traffic.max_micros,
             ..UsageTotals::default()
         };
         (route_key(&name), totals)

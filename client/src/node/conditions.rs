@@ -16,7 +16,7 @@ use proto::model::{BlockedStarts, MonitoredKind, MonitoredResource};
 use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags};
 use rustix::io::Errno;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Observations;
 use super::problems::Conditions;
@@ -28,6 +28,8 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for reading the free space of a file system. A local one answers immediately.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a disk that has responded before may hang. A snapshot freezes a file system for a few seconds.
+const HANG_DELAY: Duration = Duration::from_secs(10);
 /// How long a disk must be full before that is reported. The garbage collector may be about to delete the files of a
 /// finished run, and the report would make the servers stop the next one.
 const FULL_DISK_DELAY: Duration = Duration::from_secs(1);
@@ -97,6 +99,7 @@ struct DiskProber {
     must_write: bool,
     trend: DiskTrend,
     pending: Option<oneshot::Receiver<DiskProbe>>,
+    last: Option<(Instant, DiskProbe)>,
 }
 
 impl DiskProber {
@@ -117,9 +120,12 @@ impl DiskProber {
         let probe = match timeout(DISK_TIMEOUT, result).await {
             Ok(found) => {
                 self.pending = None;
-                found.unwrap_or(DiskProbe::Unavailable)
+                self.last.insert((Instant::now(), found.unwrap_or(DiskProbe::Unavailable))).1.clone()
             }
-            Err(_) => DiskProbe::Unresponsive,
+            Err(_) => match &self.last {
+                Some((at, last)) if at.elapsed() < HANG_DELAY => last.clone(),
+                _ => DiskProbe::Unresponsive,
+            },
         };
         self.must_write = !matches!(probe, DiskProbe::Usage { .. });
         let is_filling = matches!(probe, DiskProbe::Usage { space, .. } if self.trend.record(space.free, proto::time::boottime()));
@@ -130,6 +136,9 @@ impl DiskProber {
 /// Reads the usage of a file system. If `write` is set, also checks that the directory is writable, and its value
 /// says whether to write to it.
 fn probe_path(path: &Path, disk_usage: &DiskUsage, write: Option<bool>) -> DiskProbe {
+    // This changes nothing, because the name does not exist, but it blocks while the file system is frozen.
+    std::fs::remove_dir(path.join(".minijob-probe")).ok();
+
     let device = path.metadata().map(|found| found.dev()).ok();
     let usage = device.zip(disk_usage.read(path)).map(|(device, space)| DiskProbe::Usage {
         device,

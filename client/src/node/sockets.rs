@@ -92,6 +92,35 @@ fn listening(kind: SocketType) -> Option<Vec<(SocketAddr, u64)>> {
     })
 }
 
+/// Returns the TCP addresses on which a process and its descendants listen, in their own network namespace. Blocks for
+/// up to half a second.
+#[must_use]
+pub fn of_task(pid: u32) -> Vec<SocketAddr> {
+    let Ok(main) = Process::new(pid as i32) else { return Vec::new() };
+    let started = Instant::now();
+    let is_in_time = || started.elapsed() < SEARCH_TIMEOUT;
+
+    // A parent usually has a lower PID than its children, so one pass finds them.
+    let (mut family, mut inodes) = (vec![main.pid], Vec::new());
+    for process in
+        procfs::process::all_processes().into_iter().flatten().flatten().take_while(|_| is_in_time())
+    {
+        if process.pid == main.pid || process.stat().is_ok_and(|stat| family.contains(&stat.ppid)) {
+            family.push(process.pid);
+            for file in process.fd().into_iter().flatten().flatten().take_while(|_| is_in_time()) {
+                if let FDTarget::Socket(inode) = file.target {
+                    inodes.push(inode);
+                }
+            }
+        }
+    }
+
+    let all = [main.tcp(), main.tcp6()].into_iter().flatten().flatten();
+    all.filter(|it| it.state == TcpState::Listen && inodes.contains(&it.inode))
+        .map(|it| it.local_address)
+        .collect()
+}
+
 impl Listener {
     /// Returns a process that has the socket open. Blocks for up to half a second. Only root can see the sockets
     /// of other users.

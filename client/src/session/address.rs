@@ -21,11 +21,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 pub enum AddressSource {
     /// The configuration. Only a reload changes the address.
     Configured,
-    /// The route to the servers. The address stays as long as the host has it, so that a second route does not
-    /// move services.
+    /// The route to the servers.
     Route,
-    /// No route existed at startup. The first session replaces the address.
-    Provisional,
 }
 
 /// Replaces a detected address in the node's identity and in the settings of its tasks.
@@ -34,6 +31,7 @@ pub struct NodeAddress {
     identity: watch::Sender<NodeIdentity>,
     settings: watch::Sender<Arc<NodeSettings>>,
     is_detected: bool,
+    /// Whether no server has answered yet. The route at the start of the agent may be a default route that leads nowhere.
     is_provisional: AtomicBool,
 }
 
@@ -48,23 +46,23 @@ impl NodeAddress {
             identity: identity.clone(),
             settings: settings.clone(),
             is_detected: source != AddressSource::Configured,
-            is_provisional: AtomicBool::new(source == AddressSource::Provisional),
+            is_provisional: AtomicBool::new(true),
         }
     }
 
-    /// Takes the address from the route to `server` if the current one is provisional or has left the host.
+    /// Takes the address from the route to `server` unless the current one has proven itself.
     pub(super) async fn refresh(&self, server: &str) {
         let old = self.identity.borrow().address.clone();
-        let is_valid =
-            || !self.is_provisional.load(Ordering::Relaxed) && old.parse().is_ok_and(networks::is_local);
-        if !self.is_detected || is_valid() {
+        if !self.is_detected {
             return;
         }
         let resolved = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(server)).await;
         let Some(new) = resolved.into_iter().flatten().flatten().find_map(source_address) else { return };
-        let new = new.to_string();
-        self.is_provisional.store(false, Ordering::Relaxed);
-        if new != old {
+        let is_provisional = self.is_provisional.swap(false, Ordering::Relaxed);
+
+        let current = old.parse().ok().filter(|old| networks::is_local(*old));
+        if current.is_none_or(|old| is_better(new, old, is_provisional)) {
+            let new = new.to_string();
             tracing::warn!(old, new, "the node's address has changed");
             self.identity.send_modify(|identity| {
                 self.settings.send_modify(|settings| Arc::make_mut(settings).node.address.clone_from(&new));
@@ -72,6 +70,16 @@ impl NodeAddress {
             });
         }
     }
+}
+
+/// A second route must not move the services, unless it leads from a public network to a private one.
+fn is_better(new: IpAddr, old: IpAddr, is_provisional: bool) -> bool {
+    let is_private = |address| match address {
+        // Tailscale and other VPNs use 100.64.0.0/10.
+        IpAddr::V4(address) => address.is_private() || matches!(address.octets(), [100, 64..128, ..]),
+        IpAddr::V6(address) => address.is_unique_local(),
+    };
+    new != old && !new.is_loopback() && (is_provisional || (is_private(new) && !is_private(old)))
 }
 
 /// Returns the local address of the route to the first server that has one. Blocks while it resolves names.

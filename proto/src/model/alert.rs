@@ -107,7 +107,7 @@ kinds! {
     DiskPressure = "disk_pressure", Critical;
     /// Scheduled snapshots are failing.
     SnapshotOverdue = "snapshot_overdue", Warning;
-    /// A route answers most requests with a 5xx status.
+    /// The requests of a route fail or hang, although the checks of its copies pass.
     RouteFailing = "route_failing", Critical;
     /// The orders for the certificate of a route keep failing.
     CertificateFailing = "certificate_failing", Warning;

@@ -35,7 +35,7 @@ pub enum StopReason {
     Replaced,
     /// The node was lost and reconnected after a replacement had been placed.
     NodeLost,
-    /// The lost allocation that this one replaced is back, and the group has `on_return: keep_original`.
+    /// The lost allocation that this one replaced is back, and keeps the slot.
     OriginalReturned,
     /// An operator requested a restart.
     Restarted,
@@ -55,6 +55,8 @@ pub enum StopReason {
     Restored,
     /// `minijob rebalance` moves the slot to another node.
     Rebalanced,
+    /// The allocation has stopped answering, and a replacement works.
+    Unresponsive,
     /// A move or an export needs the volumes that the allocation mounts.
     VolumeTransfer,
 }

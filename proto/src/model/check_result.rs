@@ -33,6 +33,12 @@ named_enum! {
 }
 
 impl CheckResult {
+    /// Returns whether the output of a check says that it got no answer in time. The second text is Docker's.
+    #[must_use]
+    pub fn is_timeout(message: &str) -> bool {
+        message.contains("timed out after") || message.contains("Health check exceeded timeout")
+    }
+
     #[must_use]
     pub fn is_passing(&self) -> bool {
         self.status == CheckStatus::Passing

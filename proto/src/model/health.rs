@@ -14,7 +14,7 @@ named_enum! {
         Failing = "failing",
         /// An allocation cannot be placed.
         Waiting = "waiting",
-        /// A health check that last passed is overdue, because its node cannot run it.
+        /// A health check that last passed is overdue, or no ingress node is known to serve the job's routes.
         Unknown = "unknown",
         /// Allocations are being placed, started or replaced.
         Pending = "pending",

@@ -136,7 +136,7 @@ impl Reschedule {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnLoss {
-    /// Replace the allocation, and stop the original if its node returns.
+    /// Replace the allocation, and stop the original if its node returns after the replacement has become healthy.
     #[default]
     KeepReplacement,
     /// Replace the allocation, and stop the replacement if the original returns in working order.

@@ -36,6 +36,8 @@ named_enum! {
         Abandoned = "abandoned",
         TemplateChanged = "refreshed",
         Rebalanced = "rebalanced",
+        /// The allocation has stopped answering.
+        Unresponsive = "unresponsive",
         VolumeTransfer = "volume_transfer",
         // The end of a run. See `RunStatus`.
         Succeeded = "succeeded",
@@ -118,6 +120,7 @@ impl From<StopReason> for Reason {
             StopReason::TemplateChanged => Self::TemplateChanged,
             StopReason::Restored => Self::Restored,
             StopReason::Rebalanced => Self::Rebalanced,
+            StopReason::Unresponsive => Self::Unresponsive,
             StopReason::VolumeTransfer => Self::VolumeTransfer,
         }
     }

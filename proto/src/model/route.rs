@@ -1,12 +1,13 @@
 //! Routes: the host names and paths under which the ingress nodes serve a group.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::{Group, Job, Protocol};
-use crate::encoding::is_default;
+use crate::encoding::{is_default, optional_millis};
 
 /// Sends the HTTP requests for a host and a path to a port of a group.
 #[serde_with::apply(_ => #[serde(default, skip_serializing_if = "is_default")])]
@@ -29,6 +30,10 @@ pub struct Route {
     /// The name of the secret that lists the users.
     pub basic_auth: Option<String>,
     pub tls: RouteTls,
+    /// The time from the end of a request to the header of its response. `None` means [`Self::DEFAULT_TIMEOUT`], and no
+    /// limit for gRPC, whose streams may send their header with the first message.
+    #[serde(with = "optional_millis")]
+    pub timeout: Option<Duration>,
 }
 
 /// The source of a route's certificate.
@@ -44,6 +49,17 @@ pub enum RouteTls {
 }
 
 impl Route {
+    /// The same as `proxy_read_timeout` in nginx.
+    pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Returns the headers that make a health check look like a request through this route. Frameworks such as Django
+    /// refuse an unknown host, and redirect plain HTTP.
+    #[must_use]
+    pub fn check_headers(&self) -> [(&'static str, String); 2] {
+        let scheme = if self.tls == RouteTls::None { "http" } else { "https" };
+        [("host", self.host.replace('*', "www")), ("x-forwarded-proto", scheme.to_owned())]
+    }
+
     /// Returns a route for all paths of a host, with default settings.
     #[must_use]
     pub fn new(host: impl Into<String>) -> Self {

@@ -59,21 +59,31 @@ pub struct RouteTraffic {
     pub client_errors: u64,
     /// The responses with a status of 500 or more.
     pub server_errors: u64,
+    /// The requests that their clients gave up while no copy was answering.
+    #[serde(default)]
+    pub unanswered: u64,
     /// The mean time until the header of a response.
     pub mean_latency_ms: u64,
+    #[serde(default)]
+    pub max_latency_ms: u64,
 }
 
 impl RouteView {
     /// The value of `certificate` until the first order has succeeded.
     pub const PENDING: &str = "pending";
 
-    /// Summarizes the recent traffic, such as `120 requests, 3 4xx, 0 5xx, 12 ms`.
+    /// Summarizes the recent traffic, such as `120 requests, 3 4xx, 0 5xx, 12 ms (up to 80 ms)`.
     #[must_use]
     pub fn show_traffic(&self) -> String {
-        let Some(RouteTraffic { requests, client_errors, server_errors, mean_latency_ms }) = self.traffic
-        else {
-            return "no requests".to_owned();
+        let Some(traffic) = self.traffic else { return "no requests".to_owned() };
+        let RouteTraffic { requests, client_errors, server_errors, mean_latency_ms, max_latency_ms, .. } =
+            traffic;
+        let unanswered = match traffic.unanswered {
+            0 => String::new(),
+            count => format!(", {count} unanswered"),
         };
-        format!("{requests} requests, {client_errors} 4xx, {server_errors} 5xx, {mean_latency_ms} ms")
+        format!(
+            "{requests} requests, {client_errors} 4xx, {server_errors} 5xx{unanswered}, {mean_latency_ms} ms (up to {max_latency_ms} ms)"
+        )
     }
 }

@@ -193,6 +193,9 @@ pub struct ServerView {
     pub version: Option<Version>,
     /// Free bytes on the file system of the data directory, if known.
     pub free_disk: Option<u64>,
+    /// The directory on that disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_dir: Option<String>,
     /// When the server's certificate expires, or its `tls_cert` if that is earlier. Both are normally renewed
     /// long before. Absent if unknown or if the server has no certificate.
     pub certificate_expires_at: Option<Timestamp>,

@@ -177,6 +177,7 @@ impl Evaluator {
         let snapshots = server_checks::snapshot_overdue(&self.alerting.name, self.snapshots.as_ref(), now);
         found.extend(snapshots.map(Finding::from));
         found.extend(server_checks::upload_failing(state, now).map(Finding::from));
+        self.observed.server_nodes = self.alerting.store.server_nodes(state);
         self.observed.update_cluster(state, found, now);
     }
 

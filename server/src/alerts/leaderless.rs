@@ -9,6 +9,7 @@ use proto::model::{Action, Alert, AlertKind, Message};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use server_core::alerts::conditions::new_alert;
+use server_core::membership::leadership_transfer::accepts_writes;
 use server_core::membership::recovery::RECOVERY_ADVICE;
 use tokio::time::{sleep, timeout};
 
@@ -94,8 +95,17 @@ async fn notify(alerting: &Alerting, mut incident: Incident) {
     let (state, since) = (alerting.cluster.snapshot(), Timestamp(incident.since_ms));
     let mut config = ConfigCache::default();
     let file = config.get(&alerting.notifier(), &state);
+    // A recovery would discard writes, and would not free any space.
+    let advice = match alerting.membership.as_ref().filter(|_| !accepts_writes(alerting.cluster.free_disk()))
+    {
+        Some(membership) => format!(
+            "the disk of {} on this server is full, so free space there and on the other servers",
+            membership.data_dir().display()
+        ),
+        None => RECOVERY_ADVICE.to_owned(),
+    };
     let summary = format!(
-        "server {} has had no leader for at least 10s: either it is partitioned from the other servers, or the cluster has no leader. Without a leader, tasks keep running, but changes and rescheduling are not possible; {RECOVERY_ADVICE}",
+        "server {} has had no leader for at least 10s: either it is partitioned from the other servers, or the cluster has no leader. Without a leader, tasks keep running, but changes and rescheduling are not possible; {advice}",
         alerting.name
     );
     let mut alert = new_alert(AlertKind::NoLeader, "cluster leader".to_owned(), since, summary);

@@ -29,5 +29,5 @@ pub(super) fn check(alerting: &Alerting) -> Vec<Finding> {
     let validity = |entry: &RouteEntry| {
         parsed.get(&entry.tls_labels()?)?.as_ref().map(|it| (it.valid_from, it.expires_at))
     };
-    routes::findings(&state, &cluster.traffic().recent(), validity, cluster.now())
+    routes::findings(&state, validity, cluster.now())
 }

@@ -1,6 +1,5 @@
 //! The alert conditions of servers: quorum at risk, low disk space, expiring certificates, clock skew and overdue backups.
 
-use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use proto::units::{show_duration, show_size};
 use proto::view::ServerView;
 use server_core::alerts::REBOOT_GRACE;
 use server_core::alerts::conditions::{Condition, Finding, SubjectStatus, new_alert};
+use server_core::alerts::hosts::{HOST_DELAY, nodes_of_server};
 use server_core::membership::leadership_transfer::FREE_DISK_BYTES;
 use server_core::state::{NodeRecord, State};
 use tokio::sync::watch;
@@ -34,7 +34,6 @@ pub(super) fn initial_findings(state: &State) -> Vec<Finding> {
                 | AlertKind::DiskPressure
                 | AlertKind::CertificateExpiring
                 | AlertKind::CertificateFailing
-                | AlertKind::RouteFailing
                 | AlertKind::ClockSkew
         )
     };
@@ -77,17 +76,19 @@ fn quorum_at_risk(state: &State, servers: &[ServerView], now: Timestamp) -> Opti
     let mut alert = new_alert(AlertKind::QuorumAtRisk, subject, now, summary);
     alert.next = "minijob server members".to_owned();
     let away = voters.iter().filter(|server| !server.reachable);
+    let node =
+        away.clone().flat_map(|it| nodes_of_server(state, &it.name, &it.address)).min_by_key(|it| it.is_up());
+    alert.node = node.map(|node| node.identity.name.clone());
+
     let planned_until = away.map(|server| planned_until(state, server, now)).min().flatten();
-    Some(Condition::with_causes(alert, unreachable).planned_until(planned_until).into())
+    let mut condition = Condition::with_causes(alert, unreachable).planned_until(planned_until);
+    condition.causes.iter_mut().for_each(|cause| cause.grace = node.map(|_| HOST_DELAY));
+    Some(condition.into())
 }
 
-/// Returns the end of the maintenance or the reboot of a server's host. The node's own alert reports a reboot. A node is
-/// on that host if it has the server's name or address.
+/// Returns the end of the maintenance or the reboot of a server's host. The node's own alert reports a reboot.
 fn planned_until(state: &State, server: &ServerView, now: Timestamp) -> Option<Timestamp> {
-    let address = server.address.parse::<SocketAddr>().ok().map(|it| it.ip()).filter(|ip| !ip.is_loopback());
-    let on_host = state.nodes.values().filter(|node| {
-        node.identity.name == server.name || address.is_some_and(|ip| node.identity.address.parse() == Ok(ip))
-    });
+    let on_host = nodes_of_server(state, &server.name, &server.address);
     let rebooted_by = |node: &NodeRecord| {
         let left_at = if node.is_up() { now } else { node.since };
         node.identity.is_shutting_down().then(|| left_at.plus(REBOOT_GRACE))
@@ -104,8 +105,10 @@ pub(super) fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> 
     let full = server.free_disk.filter(|free| *free < FREE_DISK_BYTES * 2).map(|free| {
         let level = if free < FREE_DISK_BYTES { "full" } else { "nearly full" };
         let (free, minimum) = (show_size(free >> 20 << 20), show_size(FREE_DISK_BYTES));
-        let summary =
-            format!("server {name} has only {free} of free disk space; it rejects writes below {minimum}");
+        let place = server.data_dir.as_ref().map(|dir| format!(" in {dir}")).unwrap_or_default();
+        let summary = format!(
+            "server {name} has only {free} of free disk space{place}; it rejects writes below {minimum}"
+        );
         Condition::with_causes(new_alert(AlertKind::DiskPressure, disk, now, summary), [level])
     });
     let expiring = server.certificate_expires_at.filter(|expires_at| expires_at.since(now) < EXPIRY_WARNING_THRESHOLD).map(|expires_at| {
@@ -164,6 +167,7 @@ mod tests {
             lag: None,
             version: None,
             free_disk: Some(1 << 40),
+            data_dir: None,
             certificate_expires_at: Some(NOW.plus(EXPIRY_WARNING_THRESHOLD * 2)),
             clock_offset_ms: Some(0),
         }

@@ -6,6 +6,7 @@ use jobspec::alertfile::{self, Alerting as File};
 use proto::error::Error;
 use proto::ids::{RequestId, Revision};
 use proto::time::Timestamp;
+use server_core::alerts::hosts::nodes_of_server;
 use server_core::state::{AlertChange, Kind, Outcome, State};
 use tokio::sync::{broadcast, watch};
 
@@ -68,6 +69,18 @@ impl Store {
             Self::Cluster(cluster, _) => cluster.write(actor, RequestId::default(), kind).await,
             Self::Memory(memory) => reject_as_error(memory.apply(kind)),
         }
+    }
+
+    /// Returns the names of the nodes on the hosts of the other servers.
+    pub(super) fn server_nodes(&self, state: &State) -> Vec<String> {
+        let Self::Cluster(cluster, _) = self else { return Vec::new() };
+        let members = cluster.raft().members();
+        let others =
+            members.iter().map(|status| &status.member).filter(|it| it.id != cluster.member().server.0);
+        others
+            .flat_map(|it| nodes_of_server(state, &it.name, &it.addr))
+            .map(|it| it.identity.name.clone())
+            .collect()
     }
 
     /// Returns false if this server has lost its quorum.

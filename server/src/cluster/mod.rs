@@ -5,7 +5,7 @@ mod audit;
 mod clock;
 mod disk;
 mod skew;
-mod traffic;
+pub(crate) mod traffic;
 mod usage;
 
 use std::sync::Arc;

@@ -9,6 +9,7 @@ mod fitness;
 mod job_health;
 mod liveness;
 mod scheduler_loop;
+mod watchdog;
 
 pub use epoch::{LeaderContext, Overrides, run};
 pub use scheduler_loop::JOBS_PER_DECISION;

@@ -55,6 +55,7 @@ mod tests {
             applied: 9,
             keys: vec![7, 8],
             free_disk: Some(1 << 30),
+            data_dir: None,
             certificate_expires_at: Some(Timestamp(5)),
             wall: Timestamp(6),
         }

@@ -62,7 +62,7 @@ impl Metrics {
         limits(&mut registry, cluster);
         state(&mut registry, &cluster.snapshot(), cluster.now());
         registry.register_collector(Box::new(runs::RunMetrics(cluster.snapshot())));
-        registry.register_collector(Box::new(routes::RouteMetrics(cluster.traffic().total())));
+        registry.register_collector(Box::new(routes::RouteMetrics::new(cluster)));
         if let Some(counts) = &self.snapshots {
             scheduled_snapshots(&mut registry, counts);
         }
@@ -130,10 +130,15 @@ fn state(registry: &mut Registry, state: &State, now: Timestamp) {
     for health in Health::ALL {
         drop(jobs.get_or_create(&[("health", health.as_str())]));
     }
+    let by_job: Gauges<3, String> = Family::default();
     for record in state.jobs.values() {
         let health = health::job_health(state, record, &health::group_counts(state, record), now).health;
         jobs.get_or_create(&[("health", health.as_str())]).inc();
+        let labels =
+            [("namespace", &*record.key.namespace), ("name", &record.key.name), ("health", health.as_str())];
+        by_job.get_or_create(&labels.map(|(label, value)| (label, value.to_owned()))).set(1);
     }
+    registry.register("job_health", "1 for the current health of each job", by_job);
     registry.register("jobs", "Jobs by health", jobs);
     let allocs: Gauges<1> = Family::default();
     for (_, alloc) in state.allocs.iter() {
@@ -162,7 +167,9 @@ fn channels(registry: &mut Registry, state: &State) {
 
 fn nodes(registry: &mut Registry, state: &State) {
     let nodes: Gauges<2> = Family::default();
+    let up: Gauges<1, String> = Family::default();
     for node in state.nodes.values() {
+        up.get_or_create(&[("node", node.identity.name.clone())]).set(node.is_up().into());
         let liveness = if node.is_up() { "up" } else { "down" };
         let eligibility = match node.eligibility {
             Eligibility::Eligible => "eligible",
@@ -170,5 +177,6 @@ fn nodes(registry: &mut Registry, state: &State) {
         };
         nodes.get_or_create(&[("liveness", liveness), ("eligibility", eligibility)]).inc();
     }
+    registry.register("node_up", "1 if the node sends heartbeats", up);
     registry.register("nodes", "Nodes by liveness and eligibility", nodes);
 }

@@ -5,6 +5,7 @@ import hashlib
 import http.server
 import json
 import os
+import random
 import sys
 import time
 
@@ -15,11 +16,19 @@ socket.onmessage = (message) => {
 };
 </script>"""
 
+# `/set/FAULT` changes it to `hang`, `errors`, `check-hang`, `check-errors` or `none`.
+fault = os.environ.get("FAULT")
+
 
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def respond(self):
+        global fault
+        if self.path.startswith("/set/"):
+            fault = self.path[5:]
+        elif self.simulate_fault():
+            return self.send_error(500)
         if self.headers["Upgrade"] == "websocket":
             return self.echo_socket()
         if self.path == "/events":
@@ -34,6 +43,17 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_header("Content-Length", len(body))
         self.end_headers()
         self.wfile.write(body)
+
+    def simulate_fault(self):
+        """Delays the request, and returns whether it fails."""
+        if self.path.startswith("/sleep/"):
+            time.sleep(float(self.path[7:]))
+        is_check = self.path == "/health"
+        while fault == ("check-hang" if is_check else "hang"):
+            time.sleep(0.2)
+        if is_check:
+            return fault == "check-errors" or not self.headers["Host"].endswith(".example.com")
+        return fault == "errors" and random.random() < 0.4
 
     def read_body(self):
         if not self.headers["Transfer-Encoding"]:

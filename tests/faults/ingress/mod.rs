@@ -16,7 +16,21 @@ use crate::services::jobs::SMALL;
 /// The `tls` of a route that uses [`Cluster::create_wildcard_certificate`].
 pub const WILDCARD_TLS: &str = "tls: {certificate: site-cert, key: site-key}";
 
+/// The HTTP check of `backend.py`. Like Django, it refuses an unknown host.
+pub const HTTP_CHECK: &str = "services: [{port: http, checks: [{http: /health}]}]";
+
 impl Cluster {
+    /// Returns a function that sets the fault of a job's copy of `backend.py` on a host.
+    pub fn fault_switch(&self, job: &str, host: usize) -> impl Fn(&str) + use<> {
+        let (status, host) = (self.status(job).expect("the job exists"), &self.hosts[host]);
+        let node = host.node();
+        let port =
+            &crate::user::allocs_on(&status, &node).next().expect("a copy on the host")["ports"]["http"];
+        let (admin, url) = (self.net.admin_netns().clone(), format!("http://{}:{port}/set", host.address()));
+        // The copy may have been replaced.
+        move |fault| drop(admin.sh(&format!("curl -s -m 10 --noproxy '*' {url}/{fault} || true")))
+    }
+
     /// Returns a job that runs `backend.py` on a dynamic port.
     pub fn web_job(&self, name: &str, routes: &str, more: &str) -> String {
         let script = self.net.dir().join("backend.py");

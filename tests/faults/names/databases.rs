@@ -1,31 +1,10 @@
 //! Unmodified PostgreSQL and Redis, and their clients.
 
-use std::path::Path;
-
 use faults::cluster::Cluster;
 use faults::services::jobs::{Driver, FIRST_ON_N1, SMALL};
-use faults::services::{IMAGE, copy_with_libraries};
-use serde_json::json;
+use faults::services::{DATABASES_IMAGE, IMAGE, POSTGRES_BIN};
 
 use super::deploy_with_caller;
-
-const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
-const DATABASES_IMAGE: &str = "names/databases:1";
-
-/// Creates a database in a directory that all hosts share, and returns a job that does not declare its port.
-fn postgres(cluster: &Cluster, data: &Path) -> String {
-    let data = data.display();
-    cluster.net.admin_netns().sh(&format!(
-        "install -d -o nobody {data}; cd /
-         runuser -u nobody -- {POSTGRES_BIN}/initdb --no-sync --no-locale -U postgres {data}
-         echo 'host all all all trust' >{data}/pg_hba.conf
-         printf '%s\\n' \"listen_addresses='*'\" \"unix_socket_directories=''\" fsync=off jit=off >{data}/postgresql.conf"
-    ));
-    format!(
-        "name: db\nimage: {DATABASES_IMAGE}\nargs: [{POSTGRES_BIN}/postgres, -D, /data]\nuser: nobody\n{SMALL}\n\
-         volumes: {{data: {{path: {data}, shared: true}}}}\nmounts: [{{volume: data, to: /data}}]\n{FIRST_ON_N1}"
-    )
-}
 
 /// PostgreSQL is a container with process clients, and Redis is a process with a container client.
 #[test]
@@ -33,20 +12,7 @@ fn postgres(cluster: &Cluster, data: &Path) -> String {
 fn postgres_and_redis_clients_follow_a_drain() {
     let mut cluster = Cluster::for_names(3);
     cluster.start_docker(&[1, 2]);
-    let (data, probe) = (cluster.net.dir().join("pgdata"), cluster.bin_dir().join("probe"));
-    for host in &mut cluster.hosts[1..] {
-        host.docker().image_with(DATABASES_IMAGE, &json!({"StopSignal": "SIGINT"}), |root| {
-            let server = format!("{POSTGRES_BIN}/postgres");
-            copy_with_libraries(
-                root,
-                &[&server, "/usr/bin/redis-cli", "/usr/share/postgresql/15/timezonesets"],
-            );
-            std::fs::create_dir_all(root.join("usr/lib/postgresql/15/lib")).expect("writable");
-            std::fs::copy(&probe, root.join("bin/probe")).expect("copy the probe");
-        });
-        host.environment.push(("MINIJOB_ALLOW_PATHS".into(), data.display().to_string()));
-    }
-    let postgres = postgres(&cluster, &data);
+    let postgres = cluster.prepare_postgres(&[1, 2]);
     cluster.bootstrap();
     let redis = format!(
         "name: cache\ncommand: redis-server\nargs: [--port, \"${{port.main}}\", --protected-mode, 'no', --save, '']\n\

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod clients;
+mod health;
 mod hostile;
 mod outages;
 mod rules;

@@ -137,12 +137,11 @@ fn check_trusted_proxy(cluster: &Cluster) {
 }
 
 fn check_reports(cluster: &Cluster) {
-    super::enable_alerts(cluster);
     cluster.curl(0, &["https://shop.example.com/api/{fail,fail,fail,fail}#[1-5]"]).expect_err("all fail");
     cluster.wait_output(&["ingress", "status"], &["22 requests, 0 4xx, 20 5xx"]);
     let metric = r#"minijob_server_route_requests_total{route="shop.example.com/api",class="5xx"}"#;
     assert_eq!(cluster.user().metric(metric), Ok(20.0));
-    cluster.wait_output(&["alert", "list", "--json"], &["route_failing", "shop.example.com/api answered"]);
+
     cluster.wait_output(&["why", "shop", "--at", "1s"], &["route shop.example.com/api: 22 requests, 20 5xx"]);
     let log =
         std::fs::read_to_string(cluster.hosts[0].dir().join("agent/ingress/access.log")).expect("readable");

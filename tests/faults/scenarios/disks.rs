@@ -124,6 +124,29 @@ fn full_leader_disk_causes_failover() {
     assert_eq!(cluster.task_pids(), before, "no task may restart");
 }
 
+/// Another program takes all free space on all servers, again and again.
+#[test]
+fn servers_with_full_disks_stay_readable_and_name_the_disk() {
+    let mut cluster = Cluster::new(3, 3);
+    let disks: Vec<_> = cluster.hosts.iter().map(|host| small_disk(host, DISK_SIZE)).collect();
+    cluster.bootstrap();
+    cluster.run_ok(&["alert", "add", "command", "/bin/true"]);
+    cluster.serve("web", 3);
+
+    disks.iter().for_each(|disk| disk.fill());
+    let cause = format!("of free disk space in {}", cluster.hosts[0].server_dir().display());
+    cluster.wait_output(&["alert", "list", "--json"], &[&cause]);
+
+    for (number, disk) in disks.iter().enumerate() {
+        cluster.kill_server(number);
+        cluster.start_server(number);
+        cluster.wait_for_servers(3);
+        disk.fill();
+    }
+    cluster.kill_host(2);
+    cluster.wait_settled_elsewhere("web", &[0, 1], 3);
+}
+
 /// Less free space than a server reserves.
 const LOW_FREE_SPACE: u64 = 400 << 20;
 

@@ -8,6 +8,7 @@ mod disks;
 mod doctor;
 mod frozen;
 mod guide;
+mod late_network;
 mod leader_dies;
 mod lost_disk;
 mod mass_loss;

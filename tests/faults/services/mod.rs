@@ -4,6 +4,7 @@
 //! the servers nor the agent to make a task connect.
 
 mod caller;
+mod databases;
 pub mod jobs;
 mod load;
 
@@ -18,6 +19,7 @@ use support::docker::DockerDaemon;
 use support::wait::until;
 
 pub use caller::{Caller, Connection, Greeting, Session};
+pub use databases::{DATABASES_IMAGE, POSTGRES_BIN};
 pub use load::{Attempt, Load};
 
 use crate::cluster::{Cluster, LONG_TIMEOUT};

@@ -7,6 +7,7 @@ use support::paths::repository;
 pub(super) fn localized(path: &str) -> String {
     let text = std::fs::read_to_string(repository().join(path)).expect("the file exists");
     let text = text.replace("https://s3.example.com", &format!("http://{}:9000", address(0)));
+    let text = text.replace("https://hc.example.com", &format!("http://{}:8000", address(0)));
     (1..=3).fold(text, |text, host| text.replace(&format!("10.0.0.{host}"), &address(host)))
 }
 
@@ -32,6 +33,6 @@ pub(super) fn ci_variables() -> String {
 #[test]
 fn tutorial_stays_short() {
     let lines = |language| blocks(language).iter().map(|(_, text)| text.lines().count()).sum::<usize>();
-    assert_eq!(lines("sh"), 16);
+    assert_eq!(lines("sh"), 17);
     assert!((1..=70).contains(&lines("yaml")), "{} lines of job files", lines("yaml"));
 }

@@ -91,6 +91,7 @@ fn deploy_under_load(world: &World) {
 fn tutorial_works_as_written() {
     let mut world = World::create();
     follow_tutorial(&world);
+    wait_for("GET /ping/abc", || world.webhook.logs());
     world.key = world.machines[0].run_ok("cat /etc/minijob/cluster.key");
     repeat_up_without_the_key_file(&world);
     assert_eq!(world.request(0, "POST", PROD), "order 1");

@@ -23,6 +23,9 @@ class Webhook(http.server.BaseHTTPRequestHandler):
         print(self.rfile.read(int(self.headers['content-length'])), file=sys.stderr)
         self.send_response(200)
         self.end_headers()
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
 http.server.HTTPServer(('', 8000), Webhook).serve_forever()";
 
 /// Three machines with a user `ops`. The admin namespace is the CI runner, and has the CA, the bucket and the webhook.

@@ -53,6 +53,7 @@ fn seeds() -> Vec<Vec<u8>> {
         caller: JobKey::new("default", "web"),
         alloc: AllocId(7),
         is_by_slot: false,
+        accepts_slow: false,
         port: client_core::names::access::PortRef::Number(80),
     };
     let ids = |range: std::ops::Range<u64>| range.map(AllocId).collect();

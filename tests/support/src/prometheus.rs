@@ -49,6 +49,18 @@ impl Prometheus {
         Ok(series.iter().filter_map(|one| one["metric"]["job"].as_str()).map(str::to_owned).collect())
     }
 
+    /// Returns the value of a query with one result.
+    ///
+    /// # Errors
+    /// If the query fails or has no result.
+    pub fn value(&self, query: &str) -> Result<f64, String> {
+        let found = self.api_get(&format!("query?query={query}"))?;
+        found["data"]["result"][0]["value"][1]
+            .as_str()
+            .and_then(|it| it.parse().ok())
+            .ok_or_else(|| found.to_string())
+    }
+
     /// Returns the scrape targets and their status, for diagnosing a failed test.
     #[must_use]
     pub fn targets(&self) -> String {

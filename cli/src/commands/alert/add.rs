@@ -133,6 +133,23 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     Out::new(global).print(&json!({"channel": name}), |out| out.toned(Tone::Good, &summary))
 }
 
+pub(super) fn heartbeat(url: &str, global: &Global) -> Result<Exit, Failure> {
+    with_servers(global, async |servers| {
+        let before = servers.fetch(&ExportAlerts {}).await?.view;
+        let invalid = |diagnostics| invalid_file("alerts.yml", &diagnostics);
+        let file = alertfile::with_heartbeat(&before.file, url).map_err(invalid)?;
+        alertfile::read("alerts.yml", &file).map_err(invalid)?;
+
+        servers
+            .send(&PutAlerts { file, secrets: BTreeMap::new(), expected_version: Some(before.version) })
+            .await?;
+        Ok(())
+    })?;
+
+    let summary = "heartbeat saved; check that your monitor receives it, and alerts you when it stops";
+    Out::new(global).print(&json!({"heartbeat": url}), |out| out.toned(Tone::Good, summary))
+}
+
 async fn build_channel(servers: &Servers, args: &ChannelArgs) -> Result<NewChannel, Error> {
     let plain = |kind, config, secrets| NewChannel { kind, config, secrets, detail: String::new() };
     Ok(match args {

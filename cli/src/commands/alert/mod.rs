@@ -42,6 +42,11 @@ pub struct Args {
 pub enum AlertCommand {
     /// Add a notification channel and send a test message
     Add(add::Args),
+    /// Send a heartbeat to an external monitor, which alerts you if the whole cluster is down
+    Heartbeat {
+        /// URL that the leader requests every minute, such as a check of healthchecks.io
+        url: String,
+    },
     /// Replace the alert configuration with a file
     Apply {
         /// Alert configuration file (see docs/reference/alert-file.md); its secrets are read now and stored encrypted on
@@ -115,6 +120,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         Some(AlertCommand::History) => list::history(global),
         Some(AlertCommand::Status) => list::channels(global),
         Some(AlertCommand::Add(args)) => add::main(args, global),
+        Some(AlertCommand::Heartbeat { url }) => add::heartbeat(url, global),
         Some(AlertCommand::Apply { file, check }) => file::apply(file, *check, global),
         Some(AlertCommand::Remove { channel }) => file::remove(channel, global),
         Some(AlertCommand::Export) => file::export(global),

@@ -4,6 +4,8 @@
 //! healthy quickly and a slow one costs little. A failure counts at most once per `interval`, so the early
 //! checks do not make `failures` trigger sooner.
 
+use core::net::SocketAddr;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::model::{Check, CheckRestart, CheckResult, CheckStatus, Group, Initial, Lifecycle, Probe};
@@ -30,6 +32,24 @@ pub const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 /// The longest delay before a check that had no result runs again.
 const MISSED_RETRY: Duration = Duration::from_secs(2);
 
+const LISTENS_ON: &str = "the task listens on";
+
+/// Explains a failed connection to `port` by the task's listening sockets. Returns `None` if they are not the cause.
+#[must_use]
+pub fn explain_closed_port(port: u16, listening: &[SocketAddr]) -> Option<String> {
+    let (same, others): (Vec<&SocketAddr>, Vec<_>) =
+        listening.iter().partition(|address| address.port() == port);
+    if let Some(first) = same.first() {
+        let is_local = same.iter().all(|address| address.ip().to_canonical().is_loopback());
+        return is_local
+            .then(|| format!("checked port {port}; {LISTENS_ON} {first} only, and must listen on 0.0.0.0"));
+    }
+
+    let ports: BTreeSet<u16> = others.into_iter().map(SocketAddr::port).collect();
+    let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
+    (!ports.is_empty()).then(|| format!("checked port {port}; {LISTENS_ON} {}", ports.join(", ")))
+}
+
 /// A health check of a task, together with the settings of its service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskCheck {
@@ -48,7 +68,16 @@ pub struct TaskCheck {
 pub fn task_checks(group: &Group, task: &str, has_docker_check: bool) -> Vec<TaskCheck> {
     let mut all = Vec::new();
     for (index, service) in group.services.iter().enumerate().filter(|(_, service)| service.task == task) {
-        for check in service.checks.iter().cloned() {
+        let route = group
+            .routes
+            .iter()
+            .find(|it| service.port.is_some() && group.route_port(it) == service.port.as_deref());
+        for mut check in service.checks.iter().cloned() {
+            if let (Probe::Http(probe), Some(route)) = (&mut check.probe, route) {
+                for (name, value) in route.check_headers() {
+                    probe.headers.entry(name.to_owned()).or_insert(value);
+                }
+            }
             let port = service.port.clone();
             all.push(TaskCheck { check, service: Some(index), port, restart: service.check_restart });
         }
@@ -211,6 +240,13 @@ impl CheckState {
         self
     }
 
+    /// Returns whether the check fails, but only because it gets no answer in time.
+    #[must_use]
+    pub fn is_slow(&self) -> bool {
+        self.status == CheckStatus::Failing
+            && (CheckResult::is_timeout(&self.message) || self.consecutive_successes > 0)
+    }
+
     /// Returns the status to report. An overdue check never passes, and a failure stays until a result ends it.
     fn reported_status(&self) -> CheckStatus {
         if self.overdue.is_some() { self.status.min(CheckStatus::Unknown) } else { self.status }
@@ -262,8 +298,10 @@ pub fn aggregate<'s>(
     let (status, message) = (worst.reported_status(), worst.reported_message(now.boot));
     // On the servers, `Unknown` with a message means an overdue check.
     let message = if status == CheckStatus::Unknown && worst.overdue.is_none() { "" } else { message };
+    let adds_hint =
+        |before: &CheckResult| message.contains(LISTENS_ON) && !before.message.contains(LISTENS_ON);
     match before.filter(|before| before.status == status) {
-        Some(before) if !before.message.is_empty() => Some(before.clone()),
+        Some(before) if !before.message.is_empty() && !adds_hint(before) => Some(before.clone()),
         Some(before) => Some(CheckResult { message: message.to_owned(), ..before.clone() }),
         None => Some(CheckResult { status, since: now.wall, message: message.to_owned() }),
     }

@@ -15,6 +15,9 @@ pub struct Connect {
     pub alloc: AllocId,
     /// Whether the caller used the address of a slot, which ignores health.
     pub is_by_slot: bool,
+    /// Whether the caller has no better copy than one whose checks time out.
+    #[serde(default)]
+    pub accepts_slow: bool,
     pub port: PortRef,
 }
 
@@ -49,6 +52,8 @@ pub enum Refusal {
     Busy,
     #[error("the node does not know this node as a member of the cluster")]
     UnknownNode,
+    #[error("the health checks of the copy time out")]
+    Slow,
 }
 
 /// Returns the addresses to try, in order. `alloc` is `None` if the allocation is not on this node.
@@ -76,6 +81,9 @@ pub fn admit(alloc: Option<&LocalAlloc>, request: &Connect) -> Result<Vec<Socket
     if !alloc.is_ready && !request.is_by_slot {
         return Err(Refusal::NotReady);
     }
+    if alloc.is_slow && !request.is_by_slot && !request.accepts_slow {
+        return Err(Refusal::Slow);
+    }
     let of_containers =
         alloc.containers.iter().filter_map(|address| Some(SocketAddr::new(*address, number?)));
     Ok(declared.map_or_else(|| of_containers.collect(), |port| port.addresses.clone()))
@@ -100,6 +108,7 @@ mod tests {
             group: GroupKey { job: JobKey::new("prod", "db"), group: "db".into() },
             slot: 0,
             is_ready: true,
+            is_slow: false,
             access: Access { allow_from: ["ops".to_owned()].into(), private },
             ports: [(80, port(20_000, true)), (81, port(20_001, false))].into(),
             containers: vec![[172, 17, 0, 2].into()],
@@ -114,6 +123,7 @@ mod tests {
             caller: JobKey::new(namespace, job),
             alloc: AllocId(1),
             is_by_slot: false,
+            accepts_slow: false,
             port: PortRef::Number(port),
         }
     }

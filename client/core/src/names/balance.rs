@@ -4,7 +4,7 @@ use core::net::Ipv4Addr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proto::catalog::{Catalog, CopyEntry, GroupEntry, GroupKey, Target};
+use proto::catalog::{Catalog, CopyEntry, CopyFault, GroupEntry, GroupKey, Target};
 use proto::ids::{AllocId, NodeId};
 
 /// A copy that may get a connection.
@@ -12,8 +12,8 @@ use proto::ids::{AllocId, NodeId};
 pub struct Candidate {
     pub alloc: AllocId,
     pub node: NodeId,
-    /// Lower is better. Only the candidates of a slot differ in rank.
-    rank: usize,
+    /// Lower is better. A copy of a group has rank 1 if it has a fault.
+    pub rank: usize,
 }
 
 /// The health that the nodes have announced, with an index of the catalog. The cost of a change depends only on the
@@ -122,12 +122,28 @@ impl Routes {
             |(alloc, copy): (&AllocId, &CopyEntry), rank| Candidate { alloc: *alloc, node: copy.node, rank };
         let Some(slot) = target.slot else {
             let serving = copies.filter(|(id, copy)| self.is_serving(**id, copy));
-            return serving.map(|it| candidate(it, 0)).collect();
+            return serving.map(|(id, copy)| candidate((id, copy), copy.fault.is_some().into())).collect();
         };
         let mut copies: Vec<_> =
             copies.filter(|(_, copy)| copy.slot == slot && self.ready.contains_key(&copy.node)).collect();
         copies.sort_by_key(|(id, copy)| (!self.is_ready(**id, copy), !copy.is_eligible));
         copies.into_iter().zip(0..).map(|(it, rank)| candidate(it, rank)).collect()
+    }
+
+    /// Returns whether an address without a candidate is likely to get one soon, because a copy stops or starts.
+    #[must_use]
+    pub fn expects_copy(&self, catalog: &Catalog, address: Ipv4Addr) -> bool {
+        let group = catalog
+            .target(address)
+            .filter(|it| it.slot.is_none())
+            .and_then(|it| catalog.groups().get(&it.group));
+        let mut copies = group.into_iter().flat_map(|entry| entry.copies.values());
+        copies.any(|copy| copy.fault != Some(CopyFault::Checks) && self.ready.contains_key(&copy.node))
+    }
+
+    /// Returns the ready allocations that a node has announced.
+    pub fn ready_on(&self, node: NodeId) -> impl Iterator<Item = AllocId> {
+        self.ready.get(&node).into_iter().flatten().copied()
     }
 
     /// Counts a connection, and returns the `turn` for [`choose`]. Connections to slots do not shift the group's turns.
@@ -174,7 +190,10 @@ mod tests {
     fn entry(number: u64, copies: &[(u64, u64, u32, bool)]) -> GroupEntry {
         let address = |index| Ipv4Addr::from_bits(number as u32 * 4 + index);
         let copy = |&(alloc, node, slot, is_eligible)| {
-            (AllocId(alloc), CopyEntry { node: NodeId(node), slot, is_eligible, services: vec![] })
+            (
+                AllocId(alloc),
+                CopyEntry { node: NodeId(node), slot, is_eligible, fault: None, services: vec![] },
+            )
         };
         let copies = copies.iter().map(copy).collect();
         GroupEntry {

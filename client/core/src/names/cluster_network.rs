@@ -77,7 +77,13 @@ mod tests {
             (60, "prod/plain/plain", "", ""),
         ] {
             let network = |name: &str| (name.to_owned(), aliases.split(' ').map(str::to_owned).collect());
-            let copy = |slot| CopyEntry { node: NodeId(1), slot, is_eligible: slot < 2, services: vec![] };
+            let copy = |slot| CopyEntry {
+                node: NodeId(1),
+                slot,
+                is_eligible: slot < 2,
+                fault: None,
+                services: vec![],
+            };
             let entry = GroupEntry {
                 address: Some(Ipv4Addr::from_bits(address)),
                 slots: (1..=3).map(|slot| Ipv4Addr::from_bits(address + slot)).collect(),

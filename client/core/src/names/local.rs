@@ -58,6 +58,7 @@ impl Description {
             group: GroupKey { job: spec.job_key(), group: spec.group_name.clone() },
             slot: spec.index,
             is_ready: false,
+            is_slow: false,
             access: spec.group.access.clone(),
             port_numbers: ports.iter().map(|(name, (number, _))| ((*name).clone(), *number)).collect(),
             ports: ports.into_iter().map(|(_, port)| port).collect(),
@@ -103,7 +104,7 @@ pub fn is_essential(spec: &Spec, task: &str) -> bool {
 }
 
 /// Returns whether the allocation may get new connections. Returns `None` if that depends on a check that has had
-/// no result since the agent started or the check was added. The previous answer then stays valid.
+/// no result since the agent started or the check was added, or that only times out. The previous answer then stays valid.
 #[must_use]
 pub fn readiness<'c>(
     spec: &Spec,
@@ -121,11 +122,11 @@ pub fn readiness<'c>(
     if is_ending || !is_running || spec.kind.is_batch() || spec.one_off.is_some() {
         return Some(false);
     }
-    let statuses = || essential().flat_map(|(name, _)| checks(name)).map(|(_, state)| state.status);
-    if statuses().any(|status| matches!(status, CheckStatus::Starting | CheckStatus::Failing)) {
+    let states = || essential().flat_map(|(name, _)| checks(name)).map(|(_, state)| state);
+    if states().any(|it| matches!(it.status, CheckStatus::Starting | CheckStatus::Failing) && !it.is_slow()) {
         return Some(false);
     }
-    statuses().all(|status| status == CheckStatus::Passing).then_some(true)
+    states().all(|state| state.status == CheckStatus::Passing).then_some(true)
 }
 
 /// Returns the number of a port under the service's name, and its destinations.

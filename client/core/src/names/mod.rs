@@ -21,6 +21,9 @@ pub struct LocalAlloc {
     pub slot: u32,
     /// Whether its main tasks run and pass their checks, and it is not stopping.
     pub is_ready: bool,
+    /// Whether its checks time out. It stays ready, but only for callers that have no other copy.
+    #[serde(default)]
+    pub is_slow: bool,
     pub access: Access,
     /// The declared TCP ports, by their number under the service's name.
     pub ports: BTreeMap<u16, LocalPort>,

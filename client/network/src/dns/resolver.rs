@@ -200,6 +200,7 @@ mod tests {
             group: group(),
             slot: 0,
             is_ready: false,
+            is_slow: false,
             access: Default::default(),
             ports: Default::default(),
             containers: Vec::new(),

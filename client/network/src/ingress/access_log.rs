@@ -7,8 +7,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
+use hyper::header;
 use hyper::http::request::Parts;
-use hyper::{StatusCode, header};
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -40,6 +40,12 @@ pub(super) struct Entry {
     status: u16,
     latency_ms: u128,
     user_agent: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) copy: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) alloc: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
 }
 
 impl Entry {
@@ -54,6 +60,9 @@ impl Entry {
             path: field(head.uri.path()),
             status: 0,
             latency_ms: 0,
+            copy: None,
+            alloc: None,
+            error: None,
             user_agent: field(user_agent.unwrap_or("")),
         }
     }
@@ -75,8 +84,8 @@ impl AccessLog {
         Ok(log)
     }
 
-    pub(super) fn write(&self, entry: Entry, status: StatusCode, latency: Duration) {
-        let entry = Entry { status: status.as_u16(), latency_ms: latency.as_millis(), ..entry };
+    pub(super) fn write(&self, entry: Entry, status: u16, latency: Duration) {
+        let entry = Entry { status, latency_ms: latency.as_millis(), ..entry };
         let mut line = serde_json::to_vec(&entry).unwrap_or_default();
         line.push(b'\n');
         if self.lines.try_send(line).is_err() {

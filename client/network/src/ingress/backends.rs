@@ -5,9 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_core::ingress::health::SUSPECT_AFTER;
 use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response, StatusCode, Version};
@@ -16,19 +18,22 @@ use parking_lot::Mutex;
 use pki::tls::{Credentials, ExpectedServer, Trust};
 use proto::catalog::GroupKey;
 use proto::ids::AllocId;
+use proto::model::Route;
+use proto::time::boottime;
+use proto::units::show_duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::body::{Upload, UploadError};
 use super::connection::BUFFER_BYTES;
+use super::outcome::Outcome;
 use super::routes::{ActiveRoute, Routes};
+use crate::peers::{HOLD_TIMEOUT, Order};
 use crate::proxy::limits::Throttle;
 use crate::proxy::{Proxy, UpstreamStream};
 use crate::tunnel::{self, SETUP_TIMEOUT, within};
 
-/// Requests wait for a copy until their group has had none for this long.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A backend may close an idle connection just when a request arrives, and gunicorn does so after two seconds. A
@@ -60,10 +65,12 @@ struct Connection {
     port: Option<String>,
 }
 
-enum Sender {
+pub(super) enum Sender {
     Http1(http1::SendRequest<Upload>),
     Http2(http2::SendRequest<Upload>),
 }
+
+type Sent = Result<Response<Incoming>, Box<TrySendError<Request<Upload>>>>;
 
 /// A connection in use. Dropping the lease makes it available again.
 pub(super) struct Lease(Arc<Backends>, Option<Connection>);
@@ -96,54 +103,91 @@ impl Backends {
     /// safe request without a body whose reused connection has ended.
     ///
     /// # Errors
-    /// 503 without a ready copy, 502 if the copy has not answered, or 400 if the client's body is incomplete.
+    /// 503 without a ready copy, 502 if the connection breaks, 504 after the route's timeout, or 400 if the client's body
+    /// is incomplete.
     pub(super) async fn send(
         self: &Arc<Self>,
         route: &ActiveRoute,
         mut request: Request<Upload>,
+        outcome: &mut Outcome<'_>,
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
         let (started, version) = (Instant::now(), request.version());
         let is_repeatable = request.method().is_safe() && request.body().is_end_stream();
         let mut max_idle = if is_repeatable { IDLE_TIMEOUT } else { SAFE_IDLE_TIME };
         loop {
             let turn = route.target.as_ref().map_or(0, |target| self.proxy.peers().next_turn(target));
-            let reused = self.take_idle(route, version, turn, max_idle);
+            let order = Order { turn, ejected: Some(route.health().ejected(boottime())) };
+            let reused = self.take_idle(route, version, &order, max_idle);
             let copy = (is_repeatable && reused.is_some()).then(|| without_body(&request));
             let mut connection = match reused {
                 Some(connection) => connection,
-                None => Box::pin(self.wait_for_copy(route, version, turn, started)).await?,
+                None => Box::pin(self.wait_for_copy(route, version, &order, started, outcome)).await?,
             };
-            let mut failure = match connection.sender.send(request).await {
+
+            outcome.copy = connection.alloc.map(|alloc| (alloc, Instant::now()));
+            let mut failure = match self.exchange(route, &mut connection.sender, request, outcome).await? {
                 Ok(response) => return Ok((response, Lease(self.clone(), Some(connection)))),
                 Err(failure) => failure,
             };
             let Some(again) = failure.take_message().or(copy) else {
-                return Err(self.report_failure(route, &failure.into_error()));
+                let error = failure.into_error();
+                if error.source().is_some_and(|cause| cause.is::<UploadError>()) {
+                    outcome.error = Some(UploadError.to_string());
+                    return Err(StatusCode::BAD_REQUEST);
+                }
+                self.report(route, format!("got no response: {error}"), outcome);
+                return Err(StatusCode::BAD_GATEWAY);
             };
             if max_idle.is_zero() {
                 sleep(RETRY_DELAY).await;
             }
+            outcome.copy = None;
             (request, max_idle) = (again, Duration::ZERO);
         }
     }
 
-    fn report_failure(&self, route: &ActiveRoute, error: &hyper::Error) -> StatusCode {
-        if error.source().is_some_and(|cause| cause.is::<UploadError>()) {
-            return StatusCode::BAD_REQUEST;
+    /// Sends a request, and waits for the header of its response until the route's timeout.
+    async fn exchange(
+        &self,
+        route: &ActiveRoute,
+        sender: &mut Sender,
+        request: Request<Upload>,
+        outcome: &mut Outcome<'_>,
+    ) -> Result<Sent, StatusCode> {
+        let (sent_at, progress) = (Instant::now(), request.body().progress.clone());
+        let limit = route.spec.timeout.or((!request.body().may_pause).then_some(Route::DEFAULT_TIMEOUT));
+        let mut response = pin!(sender.send(request));
+        if let Ok(result) = timeout_at(sent_at + SUSPECT_AFTER, &mut response).await {
+            return Ok(result);
         }
-        self.failures.warn(format_args!("route {} got no response: {error}", route.spec.name()));
-        StatusCode::BAD_GATEWAY
+
+        outcome.suspect();
+        let Some(limit) = limit else { return Ok(response.await) };
+        let waited = || progress.as_ref().map_or(sent_at, |it| it.delivered_at().max(sent_at)).elapsed();
+        while let Some(left) = limit.checked_sub(waited()) {
+            if let Ok(result) = timeout(left, &mut response).await {
+                return Ok(result);
+            }
+        }
+
+        self.report(route, format!("got no response in {}", show_duration(limit)), outcome);
+        Err(StatusCode::GATEWAY_TIMEOUT)
+    }
+
+    fn report(&self, route: &ActiveRoute, problem: String, outcome: &mut Outcome<'_>) {
+        self.failures.warn(format_args!("route {} {problem}", route.spec.name()));
+        outcome.error = Some(problem);
     }
 
     fn take_idle(
         &self,
         route: &ActiveRoute,
         version: Version,
-        turn: usize,
+        order: &Order,
         max_idle: Duration,
     ) -> Option<Connection> {
         let alloc = match &route.target {
-            Some(target) => Some(self.proxy.peers().choose(target, &[], turn)?.0.alloc),
+            Some(target) => Some(self.proxy.peers().choose(target, &[], order)?.0.alloc),
             None => None,
         };
         let mut state = self.state.lock();
@@ -164,29 +208,31 @@ impl Backends {
         &self,
         route: &ActiveRoute,
         version: Version,
-        turn: usize,
+        order: &Order,
         started: Instant,
+        outcome: &mut Outcome<'_>,
     ) -> Result<Connection, StatusCode> {
         let down_since =
             route.target.as_ref().and_then(|target| self.state.lock().down_since.get(&target.group).copied());
         let deadline = down_since.unwrap_or(started).min(started) + HOLD_TIMEOUT;
         let mut cause = io::Error::other("no copy is ready");
         while Instant::now() < deadline {
-            match timeout_at(deadline, self.connect(route, version, turn)).await {
+            match timeout_at(deadline, self.connect(route, version, order)).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => cause = error,
                 Err(_) => break,
             }
+            outcome.suspect();
             sleep(RETRY_DELAY).await;
         }
-        self.failures.warn(format_args!("route {} is unavailable: {cause}", route.spec.name()));
+        self.report(route, format!("is unavailable: {cause}"), outcome);
         Err(StatusCode::SERVICE_UNAVAILABLE)
     }
 
-    async fn connect(&self, route: &ActiveRoute, version: Version, turn: usize) -> io::Result<Connection> {
+    async fn connect(&self, route: &ActiveRoute, version: Version, order: &Order) -> io::Result<Connection> {
         let (alloc, sender) = match &route.target {
             Some(target) => {
-                let upstream = self.proxy.connect_route(target, &route.ports, turn).await?;
+                let upstream = self.proxy.connect_route(target, &route.ports, order).await?;
                 (Some(upstream.alloc), Sender::open(UpstreamStream::new(upstream), version).await?)
             }
             None => (None, self.connect_to_server().await?),
@@ -215,7 +261,7 @@ impl Backends {
 }
 
 impl Sender {
-    async fn open(
+    pub(super) async fn open(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         version: Version,
     ) -> io::Result<Self> {
@@ -240,10 +286,7 @@ impl Sender {
         }
     }
 
-    async fn send(
-        &mut self,
-        request: Request<Upload>,
-    ) -> Result<Response<Incoming>, Box<TrySendError<Request<Upload>>>> {
+    pub(super) async fn send(&mut self, request: Request<Upload>) -> Sent {
         match self {
             Self::Http1(sender) => Ok(sender.try_send_request(request).await?),
             Self::Http2(sender) => Ok(sender.try_send_request(request).await?),

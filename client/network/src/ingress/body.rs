@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use parking_lot::Mutex;
 use pool::Permit;
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::backends::Lease;
 use super::connection::Peer;
@@ -27,6 +28,19 @@ pub(super) struct Upload {
     /// For gRPC, whose streams can be silent for hours.
     pub(super) may_pause: bool,
     pause: Option<Pin<Box<Sleep>>>,
+    /// `None` without a body.
+    pub(super) progress: Option<Arc<Progress>>,
+}
+
+/// Tells a slow client from a backend that does not read or answer.
+#[derive(Debug)]
+pub(super) struct Progress(Mutex<Option<Instant>>);
+
+impl Progress {
+    /// Returns since when the backend has had all that it has asked for. That is now while it waits for the client.
+    pub(super) fn delivered_at(&self) -> Instant {
+        self.0.lock().unwrap_or_else(Instant::now)
+    }
 }
 
 /// An error of the client's body, which is no fault of the backend.
@@ -49,7 +63,9 @@ pub(super) struct Exchange {
 
 impl Upload {
     pub(super) fn new(body: Incoming) -> Self {
-        Self { body: Some(body).filter(|body| !body.is_end_stream()), may_pause: false, pause: None }
+        let body = Some(body).filter(|body| !body.is_end_stream());
+        let progress = body.is_some().then(|| Arc::new(Progress(Mutex::new(Some(Instant::now())))));
+        Self { body, may_pause: false, pause: None, progress }
     }
 }
 
@@ -74,6 +90,9 @@ impl Body for Upload {
     ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = Pin::new(body).poll_frame(context);
+        if let Some(progress) = &self.progress {
+            *progress.0.lock() = frame.is_ready().then(Instant::now);
+        }
         if frame.is_ready() || self.may_pause {
             self.pause = None;
             return frame.map_err(|_| UploadError);

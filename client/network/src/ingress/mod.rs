@@ -1,12 +1,15 @@
 //! The HTTP proxy of an ingress node. `docs/design/ingress.md` describes the design.
 //!
-//! A request passes through `connection`, `request`, `headers` and `backends`, in that order.
+//! A request passes through `connection`, `request`, `headers` and `backends`, in that order. `outcome` records it, and
+//! `probes` examines the copies that it has made suspects.
 
 mod access_log;
 mod backends;
 mod body;
 mod connection;
 mod headers;
+mod outcome;
+mod probes;
 mod request;
 mod routes;
 
@@ -47,6 +50,7 @@ pub struct Resources {
 
 struct Ingress {
     tables: Arc<Tables>,
+    proxy: Proxy,
     routes: ArcSwap<Routes>,
     sites: Arc<Sites>,
     backends: Arc<Backends>,
@@ -76,6 +80,7 @@ pub async fn serve(
         (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 4).min(MAX_CONNECTIONS) as usize;
     let ingress = Arc::new(Ingress {
         tables,
+        proxy: proxy.clone(),
         routes: ArcSwap::default(),
         sites: Arc::default(),
         backends: Arc::new(Backends::new(proxy.clone(), credentials)),
@@ -102,7 +107,7 @@ pub async fn serve(
     tokio::select! {
         biased;
         _ = proxy.peers().run() => {}
-        _ = ingress.follow_tables(&proxy) => {}
+        _ = ingress.follow_tables() => {}
         _ = ingress.report_traffic() => {}
         () = report_pools(&pools, &ingress.tables) => {}
         () = serve => {}
@@ -112,8 +117,9 @@ pub async fn serve(
 
 impl Ingress {
     /// Applies each new configuration and each change of health.
-    async fn follow_tables(&self, proxy: &Proxy) -> Infallible {
-        let (mut catalog, mut passes) = (self.tables.catalog.subscribe(), proxy.peers().passes.subscribe());
+    async fn follow_tables(&self) -> Infallible {
+        let (mut catalog, mut passes) =
+            (self.tables.catalog.subscribe(), self.proxy.peers().passes.subscribe());
         loop {
             let config = catalog.borrow_and_update().ingress().cloned();
             if let Some(config) = config.filter(|config| !Arc::ptr_eq(config, &self.routes.load().config)) {
@@ -122,6 +128,7 @@ impl Ingress {
                 self.routes.store(Arc::new(Routes::new(config, &self.routes.load(), &mut problems)));
                 self.tables.set_problem("routes", problems.into_iter().next());
             }
+            self.routes.load().set_copies(&catalog.borrow());
             self.backends.sweep(&self.routes.load());
             tokio::select! {
                 _ = catalog.changed() => {}
@@ -130,10 +137,15 @@ impl Ingress {
         }
     }
 
-    async fn report_traffic(&self) -> Infallible {
+    async fn report_traffic(self: &Arc<Self>) -> Infallible {
         loop {
             tokio::time::sleep(TRAFFIC_INTERVAL).await;
-            self.tables.traffic.add(&self.routes.load().take_traffic());
+            let routes = self.routes.load_full();
+            self.tables.traffic.add(&routes.take_report());
+            for (route, alloc) in routes.take_suspects() {
+                tokio::spawn(self.clone().examine(route, alloc));
+            }
+
             self.tables.set_problem("access log", self.access_log.problem());
             let message =
                 "the limit on ingress connections is reached; the client with the most loses its oldest";

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use client_core::ingress::client::{contains, limit_key};
 use client_core::ingress::matching::{NoMatch, forwarded_target};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
@@ -15,13 +15,13 @@ use hyper_util::rt::TokioIo;
 use pki::users::Users;
 use pool::Owner;
 use proto::model::RouteTls;
-use tokio::time::Instant;
 
 use super::Ingress;
 use super::access_log::Entry;
 use super::body::{Exchange, Reply, Upload};
-use super::connection::Peer;
+use super::connection::{BUFFER_BYTES, Peer};
 use super::headers::{self, Origin, Protocol};
+use super::outcome::{Outcome, Visitor};
 use super::routes::{ActiveRoute, Routes};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -30,51 +30,39 @@ const PASSWORD_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// An error is the status of a page that the ingress writes itself.
 type Answer = Result<Response<Reply>, StatusCode>;
 
-/// Adds a request to the traffic of its route when it is dropped, so also if the client gives up.
-struct Counted<'r> {
-    route: &'r ActiveRoute,
-    started: Instant,
-    status: Option<u16>,
-}
-
-impl Drop for Counted<'_> {
-    fn drop(&mut self) {
-        // 499 is nginx's status for this case. A long poll ends in the same way, so it must not count as a server error.
-        self.route.traffic().record(self.status.unwrap_or(499), self.started.elapsed());
-    }
-}
-
 impl Ingress {
     pub(super) async fn respond(
         self: Arc<Self>,
         request: Request<Incoming>,
         peer: Arc<Peer>,
     ) -> Result<Response<Reply>, Infallible> {
-        let (started, routes, (head, body)) = (Instant::now(), self.routes.load_full(), request.into_parts());
+        let (routes, (head, body)) = (self.routes.load_full(), request.into_parts());
         let origin = Origin::of(&head, &peer, &routes.config.trusted_proxies);
         let entry = routes.config.access_log.then(|| Entry::new(&head, &peer, origin.as_ref()));
+        let mut outcome = Outcome::new(&self, entry);
         let is_head = head.method == Method::HEAD;
         let answer = match origin {
-            Some(origin) => self.dispatch(&routes, head, Upload::new(body), &origin, peer).await,
+            Some(origin) => {
+                self.dispatch(&routes, head, Upload::new(body), &origin, peer, &mut outcome).await
+            }
             None => Err(StatusCode::BAD_REQUEST),
         };
         let mut response = answer.unwrap_or_else(error_page);
         if let (Reply::Own(text), true) = (response.body_mut(), is_head) {
             *text = None;
         }
-        if let Some(entry) = entry {
-            self.access_log.write(entry, response.status(), started.elapsed());
-        }
+        outcome.status = Some(response.status());
         Ok(response)
     }
 
-    async fn dispatch(
+    async fn dispatch<'r>(
         &self,
-        routes: &Routes,
+        routes: &'r Routes,
         head: Parts,
         body: Upload,
         origin: &Origin,
         peer: Arc<Peer>,
+        outcome: &mut Outcome<'r>,
     ) -> Answer {
         if let Some(answer) = challenge_answer(routes, &origin.host, head.uri.path()) {
             return Ok(page(StatusCode::OK, answer));
@@ -90,10 +78,8 @@ impl Ingress {
             let port = port.map(|port| format!(":{port}")).unwrap_or_default();
             return redirect(&head, format!("https://{}{port}{}", origin.host, target(&head)));
         }
-        let mut counted = Counted { route, started: Instant::now(), status: None };
-        let answer = self.serve_route(route, head, body, origin, peer).await;
-        counted.status = Some(answer.as_ref().map_or_else(|status| *status, Response::status).as_u16());
-        answer
+        outcome.route = Some(route);
+        self.serve_route(route, head, body, origin, peer, outcome).await
     }
 
     async fn serve_route(
@@ -103,6 +89,7 @@ impl Ingress {
         mut body: Upload,
         origin: &Origin,
         peer: Arc<Peer>,
+        outcome: &mut Outcome<'_>,
     ) -> Answer {
         if !route.spec.allow_ips.is_empty() && !contains(&route.spec.allow_ips, origin.client) {
             return Err(StatusCode::FORBIDDEN);
@@ -130,9 +117,18 @@ impl Ingress {
         };
         let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| protocol == Protocol::WebSocket);
         body.may_pause = protocol == Protocol::Http2;
+        let is_page = head.method == Method::GET && protocol == Protocol::Http1 && head.uri.query().is_none();
+        outcome.visitor = route.target.is_some().then(|| Visitor {
+            client: limit_key(origin.client),
+            url: head.uri.path_and_query().cloned(),
+            is_page,
+            is_stream: body.may_pause
+                || body.size_hint().exact().is_none_or(|bytes| bytes > BUFFER_BYTES as u64),
+        });
+
         let request =
             headers::forwarded(head, body, origin, &route.spec, protocol).ok_or(StatusCode::BAD_REQUEST)?;
-        let (mut response, lease) = self.backends.send(route, request).await?;
+        let (mut response, lease) = self.backends.send(route, request, outcome).await?;
         let exchange = Box::new(Exchange { _lease: lease, _permits: permits, _peer: peer });
         headers::remove_hop_by_hop(response.headers_mut());
         *response.version_mut() = Version::HTTP_11;

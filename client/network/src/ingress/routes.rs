@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use client_core::ingress::health::RouteHealth;
 use client_core::ingress::matching::Table;
 use parking_lot::{Mutex, MutexGuard};
 use pki::tls::site::SiteCertificate;
 use pki::users::Users;
 use pool::Owner;
-use proto::catalog::{GroupKey, Target};
-use proto::ingress::{Config, RouteEntry, Traffic, TrafficByRoute};
+use proto::catalog::{Catalog, GroupKey, Target};
+use proto::ids::AllocId;
+use proto::ingress::{Config, RouteEntry, Traffic, TrafficByRoute, TrafficReport};
 use proto::model::{Route, RouteTls};
+use proto::time::boottime;
 
 pub(super) struct Routes {
     pub(super) config: Arc<Config>,
@@ -34,6 +37,8 @@ pub(super) struct RouteState {
     pub(super) users: Option<Arc<Users>>,
     /// The responses that have not been reported. The same route of the next configuration shares them.
     traffic: Arc<Mutex<Traffic>>,
+    /// It is shared in the same way.
+    health: Arc<Mutex<RouteHealth>>,
 }
 
 impl Routes {
@@ -49,7 +54,10 @@ impl Routes {
                 Arc::new(parsed.inspect_err(report).unwrap_or_default())
             });
             let group = entry.group.clone().map(|(job, group)| GroupKey { job, group });
+            let health = before.get(&name).map(|route| route.health.clone());
             let state = RouteState {
+                health: health
+                    .unwrap_or_else(|| Arc::new(Mutex::new(RouteHealth::new(entry.route.path.clone())))),
                 spec: entry.route.clone(),
                 ports: entry.route.port.iter().chain(&entry.earlier_ports).cloned().collect(),
                 is_stopped: entry.is_stopped,
@@ -68,7 +76,37 @@ impl Routes {
         self.by_name.values()
     }
 
-    pub(super) fn take_traffic(&self) -> TrafficByRoute {
+    pub(super) fn get(&self, name: &str) -> Option<&ActiveRoute> {
+        self.by_name.get(name)
+    }
+
+    pub(super) fn set_copies(&self, catalog: &Catalog) {
+        for route in self.iter().filter(|route| route.spec.redirect.is_none()) {
+            if let Some(group) = route.target.as_ref().and_then(|target| catalog.groups().get(&target.group))
+            {
+                route.health().set_copies(&group.copies, boottime());
+            }
+        }
+    }
+
+    /// Returns the copies whose probes must begin, each with the name of its route.
+    pub(super) fn take_suspects(&self) -> Vec<(String, AllocId)> {
+        let mut all = Vec::new();
+        for (name, route) in &self.by_name {
+            all.extend(
+                route.health().take_suspects(boottime()).into_iter().map(|alloc| (name.clone(), alloc)),
+            );
+        }
+        all
+    }
+
+    pub(super) fn take_report(&self) -> TrafficReport {
+        let verdicts =
+            self.by_name.iter().flat_map(|(name, route)| route.health().evaluate(name, boottime()));
+        TrafficReport { routes: self.take_traffic(), copies: verdicts.collect() }
+    }
+
+    fn take_traffic(&self) -> TrafficByRoute {
         let taken = self.by_name.iter().map(|(name, route)| (name, std::mem::take(&mut *route.traffic())));
         let used = taken.filter(|(_, traffic)| traffic.requests() > 0);
         TrafficByRoute(used.map(|(name, traffic)| (name.clone(), traffic)).collect())
@@ -101,6 +139,10 @@ pub(super) fn certificates(config: &Config, problems: &mut Vec<String>) -> HashM
 }
 
 impl RouteState {
+    pub(super) fn health(&self) -> MutexGuard<'_, RouteHealth> {
+        self.health.lock()
+    }
+
     pub(super) fn traffic(&self) -> MutexGuard<'_, Traffic> {
         self.traffic.lock()
     }

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use pki::tls::{PeerId, PeerTls};
 use proto::catalog::{Catalog, NodeEntry, Target};
 use proto::ids::{AllocId, NodeId};
+use proto::ingress::{CopyState, TrafficReport};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -23,6 +24,8 @@ use crate::tables::Tables;
 /// An address stays live for this long after it has lost its last candidate. A connection that arrives between the end
 /// of one copy and the start of another then waits instead of being refused.
 const REMOVAL_DELAY: Duration = Duration::from_millis(250);
+/// Connections and requests wait for a restarting copy until their group has had none for this long.
+pub const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest time between two passes over the links.
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait of [`Peers::settled`].
@@ -48,8 +51,23 @@ struct State {
     routes: Routes,
     links: BTreeMap<NodeId, LinkTask>,
     callers: BTreeMap<PeerId, Caller>,
-    /// The live addresses without a candidate, and the time of their removal.
-    expiring: BTreeMap<Ipv4Addr, Instant>,
+    /// The live addresses without a candidate.
+    expiring: BTreeMap<Ipv4Addr, Expiry>,
+}
+
+#[derive(Debug)]
+struct Expiry {
+    lost_at: Instant,
+    remove_at: Instant,
+}
+
+/// The order in which a connection tries the copies.
+#[derive(Debug, Default)]
+pub struct Order {
+    /// See [`Peers::next_turn`].
+    pub turn: usize,
+    /// The copies to try last. `None` means those with a fault in the catalog.
+    pub ejected: Option<Vec<AllocId>>,
 }
 
 #[derive(Debug)]
@@ -135,14 +153,25 @@ impl Peers {
         let (mut state, now) = (self.state.lock(), Instant::now());
         let catalog = self.tables.catalog.borrow();
         let changes = state.routes.refresh(&catalog, changed);
-        state.expiring.extend(changes.lost.into_iter().map(|address| (address, now + REMOVAL_DELAY)));
+        let State { routes, expiring, .. } = &mut *state;
+        let soon = now + REMOVAL_DELAY;
+        expiring.extend(
+            changes.lost.into_iter().map(|address| (address, Expiry { lost_at: now, remove_at: soon })),
+        );
+        for (address, Expiry { lost_at, remove_at }) in expiring {
+            *remove_at = if routes.expects_copy(&catalog, *address) {
+                *lost_at + HOLD_TIMEOUT
+            } else {
+                soon.min(*remove_at)
+            };
+        }
         self.live.send_if_modified(|live| {
             let mut is_changed = false;
             for address in changes.live {
                 state.expiring.remove(&address);
                 is_changed |= live.insert(address);
             }
-            state.expiring.retain(|address, at| {
+            state.expiring.retain(|address, Expiry { remove_at: at, .. }| {
                 is_changed |= *at <= now && live.remove(address);
                 *at > now
             });
@@ -154,7 +183,26 @@ impl Peers {
         state.callers.retain(|_, caller| !caller.reset.is_cancelled());
         self.update_links(&mut state, &catalog, has_allocs || catalog.ingress().is_some());
         self.passes.send_replace(state.links.values().all(|task| task.link.has_result()));
-        state.expiring.values().copied().min().unwrap_or(now + PASS_INTERVAL)
+        self.report_lost_copies(&state, &catalog);
+        state.expiring.values().map(|expiry| expiry.remove_at).fold(now + PASS_INTERVAL, Instant::min)
+    }
+
+    /// Reports the copies that still serve on a node that the servers have lost, so that no alert calls them down.
+    fn report_lost_copies(&self, state: &State, catalog: &Catalog) {
+        let is_lost = |node: &NodeId| catalog.nodes().get(node).is_some_and(|entry| !entry.is_up);
+        let nodes = state.links.iter().filter(|(node, task)| is_lost(node) && !task.link.is_late());
+        let copies = nodes.flat_map(|(node, _)| state.routes.ready_on(*node));
+        let copies = copies.map(|alloc| (alloc, CopyState::Reachable.into())).collect();
+        self.tables.traffic.add(&TrafficReport { copies, ..TrafficReport::default() });
+    }
+
+    /// Returns whether an address has no candidate, but still accepts connections.
+    pub fn is_holding(&self, address: Ipv4Addr) -> bool {
+        self.state.lock().expiring.contains_key(&address)
+    }
+
+    pub fn link_to(&self, node: NodeId) -> Option<Arc<Link>> {
+        self.state.lock().links.get(&node).map(|task| task.link.clone())
     }
 
     /// Keeps a link to each node that has a copy or an open connection, and reports the links that fail.
@@ -213,13 +261,17 @@ impl Peers {
         &self,
         target: &Target,
         tried: &[Candidate],
-        turn: usize,
+        order: &Order,
     ) -> Option<(Candidate, Option<Arc<Link>>)> {
         let state = self.state.lock();
         let link = |node| state.links.get(&node).map(|task| &task.link);
-        let candidates = state.routes.candidates(&self.tables.catalog.borrow(), target);
-        let chosen =
-            balance::choose(&candidates, tried, turn, |node| link(node).is_some_and(|it| it.is_late()))?;
+        let mut candidates = state.routes.candidates(&self.tables.catalog.borrow(), target);
+        if let Some(ejected) = &order.ejected {
+            candidates.iter_mut().for_each(|it| it.rank = ejected.contains(&it.alloc).into());
+        }
+        let chosen = balance::choose(&candidates, tried, order.turn, |node| {
+            link(node).is_some_and(|it| it.is_late())
+        })?;
         Some((chosen, link(chosen.node).cloned()))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use client_core::names::access::{self, Connect, Refusal};
+use client_core::names::access::{self, Connect, PortRef, Refusal};
 use parking_lot::Mutex;
 use proto::catalog::Target;
 use proto::ids::AllocId;
@@ -64,7 +64,11 @@ impl Proxy {
                     caller.namespace
                 ));
             }
-            (admitted?, self.0.usage.open(request.alloc))
+            let usage = match request.port {
+                PortRef::Number(_) => &self.0.name_usage,
+                PortRef::Names(_) => &self.0.route_usage,
+            };
+            (admitted?, usage.open(request.alloc))
         };
         for address in addresses {
             if let Ok(socket) = tunnel::dial(address).await {
@@ -76,7 +80,8 @@ impl Proxy {
     }
 
     /// Waits until the allocation is no longer ready and has no open connection. If its group has no other copy to take
-    /// the clients, connections that have been idle for a second do not count. The caller must bound the wait.
+    /// the clients, only the active requests of routes get more than a second, because a pooled connection never ends. The
+    /// caller must bound the wait.
     pub async fn drain(&self, alloc: AllocId) {
         let mut allocs = self.0.tables.allocs.subscribe();
         let unready = allocs.wait_for(|allocs| allocs.get(&alloc).is_none_or(|local| !local.is_ready)).await;
@@ -84,7 +89,12 @@ impl Proxy {
             return;
         };
         let target = Target { group, slot: None };
-        while let Some(idle) = self.0.usage.idle_for(alloc) {
+        let started = Instant::now();
+        loop {
+            let by_name = self.0.name_usage.idle_for(alloc).map(|idle| idle.max(started.elapsed()));
+            let Some(idle) = by_name.into_iter().chain(self.0.route_usage.idle_for(alloc)).min() else {
+                return;
+            };
             if idle >= IDLE_AFTER && self.0.peers.candidates(&target).iter().all(|copy| copy.alloc == alloc) {
                 return;
             }

@@ -44,7 +44,8 @@ struct Shared {
     tables: Arc<Tables>,
     peers: Arc<Peers>,
     limits: Limits,
-    usage: Usage,
+    name_usage: Usage,
+    route_usage: Usage,
     /// Limit the log messages that tasks and other hosts can cause.
     denials: Throttle,
     failures: Throttle,
@@ -59,7 +60,8 @@ impl Proxy {
             peers: Arc::new(Peers::new(tables.clone(), credentials.map(PeerTls::new))),
             tables,
             limits: Limits::new(),
-            usage: Usage::default(),
+            name_usage: Usage::default(),
+            route_usage: Usage::default(),
             denials: Throttle::default(),
             failures: Throttle::default(),
         }))

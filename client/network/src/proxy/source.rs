@@ -10,12 +10,12 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use proto::catalog::Target;
 use proto::ids::{AllocId, JobKey};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::Proxy;
 use super::destination::Activity;
-use crate::peers::Link;
+use crate::peers::{HOLD_TIMEOUT, Link, Order};
 use crate::tunnel::{self, Request, Socket, within};
 
 /// An attempt that takes longer continues, but the next copy is tried in parallel.
@@ -24,6 +24,7 @@ const MAX_PARALLEL_ATTEMPTS: usize = 3;
 const MAX_ATTEMPTS: usize = 16;
 /// A new connection without a candidate waits this long for one, for example during a blue/green promotion.
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(1);
+const HOLD_RETRY: Duration = Duration::from_millis(50);
 /// The time for all attempts together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -67,8 +68,55 @@ impl Proxy {
     pub async fn connect(&self, caller: &JobKey, destination: SocketAddrV4) -> io::Result<Upstream> {
         let target = self.0.tables.catalog.borrow().target(*destination.ip()).cloned();
         let target = target.ok_or_else(|| io::Error::other("no group has this address"))?;
-        let (port, turn) = (PortRef::Number(destination.port()), self.0.peers.next_turn(&target));
-        within(CONNECT_TIMEOUT, self.try_copies(caller, &target, port, turn)).await
+        let (peers, address, started) = (&self.0.peers, *destination.ip(), Instant::now());
+        let order = Order { turn: peers.next_turn(&target), ejected: None };
+
+        // A held connection also waits until the new copy listens, because one without a check is ready earlier.
+        let mut is_held = peers.is_holding(address);
+        loop {
+            let port = PortRef::Number(destination.port());
+            let result = within(CONNECT_TIMEOUT, self.try_copies(caller, &target, port, &order)).await;
+            if result.is_ok() {
+                return result;
+            }
+
+            is_held |= peers.is_holding(address);
+            if !is_held || !peers.live.borrow().contains(&address) || started.elapsed() >= HOLD_TIMEOUT {
+                return result;
+            }
+            sleep(HOLD_RETRY).await;
+        }
+    }
+
+    /// Connects to one copy of a route, for a probe. The outer error means that its node is unreachable.
+    pub(crate) async fn connect_copy(
+        &self,
+        target: &Target,
+        ports: &[String],
+        alloc: AllocId,
+    ) -> io::Result<Result<Upstream, Refusal>> {
+        let node = self
+            .0
+            .tables
+            .catalog
+            .borrow()
+            .groups()
+            .get(&target.group)
+            .and_then(|it| Some(it.copies.get(&alloc)?.node));
+        let link = match node {
+            None => return Ok(Err(Refusal::NotReady)),
+            Some(node) if node == self.0.tables.node => None,
+            Some(node) => Some(
+                self.0
+                    .peers
+                    .link_to(node)
+                    .filter(|_| self.0.peers.tls.is_some())
+                    .ok_or(io::ErrorKind::HostUnreachable)?,
+            ),
+        };
+
+        let (caller, port) = (target.group.job.clone(), PortRef::Names(ports.to_vec()));
+        self.attempt(Connect { caller, alloc, is_by_slot: false, accepts_slow: true, port }, link).await
     }
 
     /// Like [`Self::connect`], for a route of the target's own job. The caller must bound the wait.
@@ -76,9 +124,9 @@ impl Proxy {
         &self,
         target: &Target,
         ports: &[String],
-        turn: usize,
+        order: &Order,
     ) -> io::Result<Upstream> {
-        self.try_copies(&target.group.job, target, PortRef::Names(ports.to_vec()), turn).await
+        self.try_copies(&target.group.job, target, PortRef::Names(ports.to_vec()), order).await
     }
 
     async fn try_copies(
@@ -86,23 +134,33 @@ impl Proxy {
         caller: &JobKey,
         target: &Target,
         port: PortRef,
-        turn: usize,
+        order: &Order,
     ) -> io::Result<Upstream> {
         let (peers, is_by_slot) = (&self.0.peers, target.slot.is_some());
         let mut passes = peers.passes.subscribe();
         let (mut tried, mut attempts) = (Vec::new(), FuturesUnordered::new());
         let mut next_at = Instant::now();
         let (mut error, mut give_up_at) = (io::Error::other("no copy is ready"), next_at + CANDIDATE_TIMEOUT);
-        let mut is_final = false;
+        let (mut is_final, mut has_met_slow, mut accepts_slow) = (false, false, false);
         loop {
             let may_start = attempts.len() < MAX_PARALLEL_ATTEMPTS && tried.len() < MAX_ATTEMPTS;
             let mut is_due = may_start && next_at <= Instant::now();
-            if is_due && let Some((copy, link)) = peers.choose(target, &tried, turn) {
+            if is_due && let Some((copy, link)) = peers.choose(target, &tried, order) {
                 tried.push(copy);
-                let request =
-                    Connect { caller: caller.clone(), alloc: copy.alloc, is_by_slot, port: port.clone() };
+                let request = Connect {
+                    caller: caller.clone(),
+                    alloc: copy.alloc,
+                    is_by_slot,
+                    accepts_slow: accepts_slow || copy.rank > 0,
+                    port: port.clone(),
+                };
                 attempts.push(self.attempt(request, link));
                 (next_at, is_due) = (Instant::now() + NEXT_ATTEMPT_AFTER, false);
+            }
+            if attempts.is_empty() && has_met_slow && !accepts_slow {
+                accepts_slow = true;
+                tried.clear();
+                continue;
             }
             if attempts.is_empty() && (is_final || give_up_at <= Instant::now()) {
                 return Err(io::Error::other(format!("{}: {error}", target.group.host_name(target.slot))));
@@ -114,6 +172,7 @@ impl Proxy {
                     Ok(Err(refusal)) => {
                         // Another copy would give the same answer, so waiting for one is useless.
                         is_final = matches!(refusal, Refusal::Denied | Refusal::Closed);
+                        has_met_slow |= refusal == Refusal::Slow;
                         (error, next_at) = (io::Error::other(refusal), Instant::now());
                         give_up_at = next_at + CANDIDATE_TIMEOUT;
                     }

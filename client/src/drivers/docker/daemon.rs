@@ -35,6 +35,8 @@ pub const DOCKER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Docker may be unavailable before the node gets no new containers.
 const OUTAGE_DELAY: Duration = Duration::from_secs(5);
 
+/// How often the daemon is asked for the version of containerd, which a ping does not involve.
+const CONTAINERD_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A connection that closes sooner is no sign of a restart. A proxy may close it after each response.
 const MIN_CONNECTION_AGE: Duration = Duration::from_secs(1);
 
@@ -241,7 +243,20 @@ impl Daemon {
 
     /// Updates the daemon's status until the future is dropped.
     pub(super) async fn monitor(self: Arc<Self>) {
-        tokio::join!(self.poll(), self.detect_restarts());
+        tokio::join!(self.poll(), self.detect_restarts(), self.poll_containerd());
+    }
+
+    /// A new connection asks for the version too, so the daemon stays unavailable while containerd hangs.
+    async fn poll_containerd(&self) {
+        loop {
+            tokio::time::sleep(CONTAINERD_POLL_INTERVAL).await;
+            let cached = self.client.lock().clone();
+            if let Some(client) = cached
+                && timeout(HANG_TIMEOUT, client.version()).await.is_err()
+            {
+                self.mark_unavailable(&format!("timed out after {HANG_TIMEOUT:?}"));
+            }
+        }
     }
 
     /// Keeps an idle connection, which the daemon closes when it shuts down. With systemd's socket activation, a quick

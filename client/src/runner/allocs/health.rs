@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client_core::checks::{
-    CheckAction, CheckState, CheckStates, TaskCheck, aggregate, carry_over, may_receive_traffic, task_checks,
+    CheckAction, CheckState, CheckStates, TaskCheck, aggregate, carry_over, explain_closed_port,
+    may_receive_traffic, task_checks,
 };
 use client_core::restart;
 use client_core::spec::Spec;
@@ -148,8 +149,16 @@ impl Alloc {
                     entry.spec.port.as_ref().and_then(|port| address(&self.shared, &self.spec, id, port));
                 let (runner, check_spec, target) =
                     (self.shared.check_runner.clone(), entry.spec.clone(), task_checks.target.clone());
+                // The first failures of a starting task are normal, and reading its sockets takes time.
+                let is_reported = !entry.state.reported_message(now).is_empty();
+                let port = entry.spec.port.as_ref().filter(|_| is_reported);
+                let port = port
+                    .and_then(|name| Some(self.spec.group.listen_port(name, *self.spec.ports.get(name)?)));
                 health.in_flight.push(Box::pin(async move {
-                    let (at, outcome) = runner.run_once(&target, &check_spec.check, address).await;
+                    let (at, mut outcome) = runner.run_once(&target, &check_spec.check, address).await;
+                    if let (CheckOutcome::Failed(message), Some(port)) = (&mut outcome, port) {
+                        explain_refusal(message, target.pid, port).await;
+                    }
                     FinishedCheck { target, check, at, outcome }
                 }));
             }
@@ -226,4 +235,16 @@ fn address(shared: &Shared, spec: &Spec, id: &AttemptId, port: &str) -> Option<A
     let host =
         bind_address.map_or_else(|| shared.tasks.settings.borrow().node.address.clone(), |ip| ip.to_string());
     Some((host.trim_matches(['[', ']']).to_owned(), number))
+}
+
+/// Adds the ports on which the task does listen to the message of a check that could not connect.
+async fn explain_refusal(message: &mut String, pid: u32, port: u16) {
+    // docker-proxy accepts the connection to a published port, and then closes it.
+    if !["refused", "HTTP request failed"].iter().any(|text| message.contains(text)) {
+        return;
+    }
+
+    let listening =
+        tokio::task::spawn_blocking(move || crate::node::sockets::of_task(pid)).await.unwrap_or_default();
+    message.extend(explain_closed_port(port, &listening).map(|hint| format!("; {hint}")));
 }

@@ -57,7 +57,12 @@ impl Alloc {
             let checks =
                 |task: &str| self.health.as_ref().map(|it| it.check_states(task)).unwrap_or_default();
             let is_ready = readiness(&self.spec, &record.tasks, record.flags, checks);
-            local.put(record.id, Description::new(&self.spec, attempts, node), is_ready);
+            let essential = record.tasks.keys().filter(|name| is_essential(&self.spec, name));
+
+            let mut description = Description::new(&self.spec, attempts, node);
+            description.alloc.is_slow =
+                essential.flat_map(|name| checks(name)).any(|(_, state)| state.is_slow());
+            local.put(record.id, description, is_ready);
         }
         running().any(|(name, _)| !is_on_node(name)).then(|| shared.clock.boot().plus(ADDRESS_INTERVAL))
     }

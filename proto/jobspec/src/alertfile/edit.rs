@@ -27,6 +27,17 @@ pub fn with_channel(text: &str, name: &str, channel: Json) -> Result<String, Dia
     Ok(to_yaml(&Json::Object(file)))
 }
 
+/// Returns `text` with a heartbeat to `url`. An existing heartbeat keeps its interval.
+///
+/// # Errors
+/// Fails if `text` is not valid YAML.
+pub fn with_heartbeat(text: &str, url: &str) -> Result<String, Diagnostics> {
+    let mut file = parse_to_json(text)?;
+    let every = file.get("heartbeat").and_then(|it| it.get("every")).cloned().unwrap_or_else(|| json!("1m"));
+    file.insert("heartbeat".to_owned(), json!({ "url": url, "every": every }));
+    Ok(to_yaml(&Json::Object(file)))
+}
+
 /// Returns `text` without the channel, or `None` if the channel does not exist. The channel is also removed
 /// from the rules and the escalation, which are dropped if they have no other channel.
 ///

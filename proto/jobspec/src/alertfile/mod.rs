@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub use channels::{Address, Channel, Email, Encryption, HttpEndpoint, Telegram, Webhook};
-pub use edit::{to_yaml, with_channel, without_channel};
+pub use edit::{to_yaml, with_channel, with_heartbeat, without_channel};
 pub use quiet::QuietHours;
 pub use rules::{Routing, Rule};
 pub use secret::{Secret, SecretSource};

@@ -7,7 +7,7 @@ use proto::model::{Route, RouteTls};
 use super::emit::YamlWriter;
 use super::keys::Shape::{Name, Section, Text};
 use super::keys::{Level, keys, keywords};
-use super::syntax::{Syntax, boolean, name, text};
+use super::syntax::{Syntax, boolean, duration, name, text};
 use super::table::{Table, list, one_or_many};
 use crate::yaml::{Node, Reader, Value};
 
@@ -23,6 +23,7 @@ keys!(ROUTE_KEYS: Level::Route => Route {
     basic_auth: text().with_shape(Name).optional(), "The name of a secret with one `USER:PASSWORD` per line";
     tls: Syntax::new(keywords(&["auto", "none"]).or(Section(Level::Tls)), tls, render_tls),
         "`auto` orders a certificate (the default), `none` serves plain HTTP, and a mapping names two secrets";
+    timeout: duration().optional(), "The time for the header of a response, after which the client gets a 504 (default: 60s)";
 });
 
 keys!(TLS_KEYS: Level::Tls => () {

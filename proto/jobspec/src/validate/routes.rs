@@ -58,6 +58,15 @@ fn check_route(report: &mut Report, at: Path<'_>, route: &Route) {
         let message = "`strip_prefix` has no effect without a `path`";
         report.add(at.key("strip_prefix"), message).hint("add a `path`, or remove the key").at_key();
     }
+    if let Some(timeout) = route.timeout {
+        report.min_duration(at.key("timeout"), timeout, std::time::Duration::from_secs(1));
+        if route.redirect.is_some() {
+            report
+                .add(at.key("timeout"), "`timeout` has no effect with `redirect`")
+                .hint("remove the key")
+                .at_key();
+        }
+    }
     report.entries(at.key("allow_ips"), route.allow_ips.len(), NETWORKS_PER_ROUTE);
     if route.basic_auth.as_ref().is_some_and(|name| !proto::names::is_name(name)) {
         let hint =

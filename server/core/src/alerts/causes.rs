@@ -166,7 +166,9 @@ pub fn describe(alert: &mut Alert, condition: Option<&Condition>, reported: &[St
     let mut shown: Vec<_> =
         alert.causes.iter().filter(|(id, it)| reported.contains(id) || lasts(id, it)).collect();
     shown.sort_by_key(|(id, it)| {
-        Reverse((reported.contains(id), it.ended.is_none(), it.severity, it.kind, it.since, it.ended))
+        // A lost node is the reason for the other causes of its alert.
+        let kind = (it.kind == AlertKind::NodeLost, it.kind);
+        Reverse((reported.contains(id), it.ended.is_none(), it.severity, kind, it.since, it.ended))
     });
     // The cause of a failed run also ends when the next run fails, which is no recovery.
     let line = |cause: &AlertCause| match cause.ended.filter(|_| cause.kind != AlertKind::RunFailed) {

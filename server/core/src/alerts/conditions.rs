@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::ids::JobKey;
+use proto::ingress::CopyState;
 use proto::model::{
     Alert, AlertKind, JobAlerts, Liveness, MonitoredKind, MonitoredState, Reason, RunStatus, Severity,
 };
 use proto::time::Timestamp;
 
-use super::interruptions::{self, REPORT_DELAY};
+use super::interruptions;
 pub use super::jobs::evaluate_job;
 use super::maintenance::{self, SETTLE_TIME};
 use crate::format::one_line;
@@ -162,7 +163,7 @@ pub(super) fn subject_of_loss(state: &State, node: &NodeRecord) -> String {
 }
 
 /// Returns whether a node is part of a mass loss, which is reported in a single alert.
-fn is_in_mass_loss(state: &State, node: &NodeRecord) -> bool {
+pub(super) fn is_in_mass_loss(state: &State, node: &NodeRecord) -> bool {
     state.reschedule_pause.as_ref().is_some_and(|pause| pause.nodes.contains(&node.identity.id))
 }
 
@@ -184,7 +185,11 @@ pub fn node_lost(state: &State, node: &NodeRecord) -> Option<Condition> {
         match pending_replacement(state, alloc) {
             None => moved += 1,
             Some(message) if waiting.insert((&alloc.job, alloc.group.clone())) => {
-                down.push(format!("still down: {}: {message}", alloc.name()));
+                down.push(if alloc.is_seen_as(CopyState::Reachable) {
+                    format!("still serving: {}: the other nodes reach it", alloc.name())
+                } else {
+                    format!("still down: {}: {message}", alloc.name())
+                });
             }
             Some(_) => {}
         }
@@ -209,6 +214,12 @@ pub fn node_lost(state: &State, node: &NodeRecord) -> Option<Condition> {
     let more = down.len().saturating_sub(MAX_LISTED);
     down.truncate(MAX_LISTED);
     down.extend((more > 0).then(|| format!("and {more} more groups")));
+    if state.ingress.settings.nodes.contains(&node.identity.id) {
+        down.push(format!(
+            "it is an ingress node; if it is dead, requests to {} fail",
+            node.identity.address
+        ));
+    }
     alert.details = down;
     Some(Condition { not_before, ..alert.into() }.outage(!lost.is_empty()).planned_until(planned_until))
 }
@@ -290,7 +301,7 @@ fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl It
         let is_service = matches!(kind, AlertKind::ExternalServiceDown | AlertKind::NodeCondition)
             && resource.name != crate::state::admission::DUPLICATE_AGENT;
         let restarted =
-            node.interruption.as_ref().filter(|it| it.in_a_row == 1).map(|it| it.at.plus(REPORT_DELAY));
+            node.interruption.as_deref().filter(|it| it.in_a_row == 1).map(interruptions::services_due_at);
         let planned_until =
             node.maintenance_until.map(|it| it.plus(SETTLE_TIME)).max(restarted).filter(|_| is_service);
         Condition::with_causes(alert, [leading_words(&resource.message)]).planned_until(planned_until).into()

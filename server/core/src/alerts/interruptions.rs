@@ -14,10 +14,17 @@ use crate::state::{Alloc, Interruption, JobRecord, NodeRecord, State};
 
 /// How long the notification waits for the allocations to become healthy, so that it can report the result.
 pub(super) const REPORT_DELAY: Duration = Duration::from_secs(60);
+const DOCKER_RESTART_TIME: Duration = Duration::from_secs(40);
 /// How long an interruption waits for an alert. No alert records it if no rule matches it.
 const UNREPORTED_RETENTION: Duration = Duration::from_secs(30 * 60);
 /// After more interruptions in a row, nothing is delayed. Otherwise a loop could delay every notification forever.
 const MAX_IN_A_ROW: u32 = 3;
+
+/// Returns when the services of the host must be back. A Docker daemon that stays stopped is reported within a minute.
+pub(super) fn services_due_at(interruption: &Interruption) -> Timestamp {
+    let is_reboot = interruption.reason == ExitReason::NodeRebooted;
+    interruption.at.plus(if is_reboot { REPORT_DELAY } else { DOCKER_RESTART_TIME })
+}
 
 fn subject(node: &NodeRecord) -> String {
     format!("restart {}", node.identity.name)

@@ -4,12 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use proto::ids::NodeId;
+use proto::ingress::CopyState;
 use proto::model::{Alert, AlertKind, DEFAULT_NAMESPACE, Health, Liveness, Reason, Severity};
 use proto::names::group_name;
 use proto::time::Timestamp;
 
 use super::conditions::{
-    Condition, MAX_CAUSES, ObservedCause, SubjectStatus, new_alert, subject_of_job, subject_of_loss,
+    Condition, MAX_CAUSES, ObservedCause, SubjectStatus, is_in_mass_loss, new_alert, subject_of_job,
+    subject_of_loss,
 };
 use super::interruptions::{docker_outage, explanation};
 use super::maintenance::planned_until;
@@ -23,6 +26,7 @@ use crate::state::{Alloc, JobRecord, RunProblem, State, truncate_tail};
 /// How long a group may be without a healthy allocation while it is restarted or moved, before that is reported
 /// as `job_down`. The failure or the lost node that began the outage is reported at once.
 const DOWN_GRACE: Duration = Duration::from_secs(30);
+const SETTLING_TIME: Duration = Duration::from_secs(5);
 /// How long the loss of a node that has announced its shutdown stands in for `job_down` and `quorum_at_risk`.
 pub const REBOOT_GRACE: Duration = Duration::from_secs(300);
 /// How long a resolved problem of a run waits for an alert. No alert records it if no rule matches it.
@@ -59,7 +63,10 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
     let spec = &record.current().job;
     let is_final = alert.kind == AlertKind::RetriesExhausted && spec.is_batch();
     let job_alerts = spec.alerts.clone();
-    SubjectStatus::Firing(Box::new(Condition { alert, causes, job_alerts, is_final, not_before: None }))
+
+    let settled_at = counts.keys().filter_map(|name| job.settled_at(name)).max();
+    let not_before = settled_at.filter(|at| health.health != Health::Failing && *at > now);
+    SubjectStatus::Firing(Box::new(Condition { alert, causes, job_alerts, is_final, not_before }))
 }
 
 struct Evaluation<'s> {
@@ -142,9 +149,11 @@ impl Evaluation<'_> {
         let spec = current.job.groups.get(name);
         let deadline = spec.map_or(Duration::ZERO, |spec| spec.update.healthy_deadline);
         let is_serving = |alloc: &Alloc| alloc.healthy || alloc.has_unknown_health();
+        let is_only_cut_off = |alloc: &Alloc| *alloc.group == *name && alloc.is_seen_as(CopyState::Reachable);
         let is_down = spec.is_some_and(|spec| !spec.kind.is_batch())
             && counts.desired > counts.complete
-            && !self.state.active_allocs(self.record, name).any(is_serving);
+            && !self.state.active_allocs(self.record, name).any(is_serving)
+            && !self.state.live_allocs(self.record).any(is_only_cut_off);
         // A deployment has a deadline and an alert of its own.
         let is_deploying = current.deployment.is_timed();
         let is_overdue = first.health == Health::Pending
@@ -156,7 +165,10 @@ impl Evaluation<'_> {
         let cause_of = |found: &&JobProblem| {
             let cause = || self.cause(found);
             match found.health {
-                Health::Failing => Some(ObservedCause { is_outage: is_down, ..cause() }),
+                Health::Failing => Some(ObservedCause {
+                    is_outage: is_down || found.kind == AlertKind::RouteFailing,
+                    ..cause()
+                }),
                 Health::Waiting => {
                     let mut cause = ObservedCause { grace: Some(Duration::ZERO), ..cause() };
                     cause.caused_by = self.loss_behind_wait(name).or(cause.caused_by);
@@ -175,6 +187,7 @@ impl Evaluation<'_> {
         if is_down {
             causes.extend(self.outage(name, counts, found, deadline));
         }
+
         for cause in causes.iter_mut().filter(|cause| cause.alert.kind != AlertKind::DataMissing) {
             let is_failing = first.health == Health::Failing && cause.alert.kind != AlertKind::Unplaceable;
             cause.planned_until = planned_until(self.state, self.record, name, is_failing, self.now);
@@ -204,8 +217,18 @@ impl Evaluation<'_> {
         let disruption = self.record.group(name).and_then(|group| group.disruption);
         let is_rebooting =
             |id| self.state.nodes.get(&id).is_some_and(|node| node.identity.is_shutting_down());
-        let recent_time =
-            |kind| if matches!(kind, NodeLost(id) if is_rebooting(id)) { REBOOT_GRACE } else { DOWN_GRACE };
+        let recent_time = |kind| match kind {
+            NodeLost(id) if is_rebooting(id) => REBOOT_GRACE,
+            // Only a replacement that misses its deadline is a second problem.
+            NodeLost(id) if self.is_listed_by_loss(id, name) => {
+                if first.health == Health::Waiting {
+                    Duration::MAX
+                } else {
+                    deadline
+                }
+            }
+            _ => DOWN_GRACE,
+        };
         let recent = disruption.filter(|it| self.now.since(it.at) < recent_time(it.kind)).map(|it| it.kind);
         let lost_node = match recent {
             Some(NodeLost(node) | Missing(node)) if first.health != Health::Failing => {
@@ -228,8 +251,12 @@ impl Evaluation<'_> {
         };
         let cause = self.describe(first);
         let key = &self.record.key;
+        // A copy whose checks time out keeps its traffic, and may still serve it.
+        let is_slow =
+            self.state.active_allocs(self.record, name).any(|it| it.hangs() && !it.fails_requests());
+        let condition = if is_slow { "is slow or hangs" } else { "is down" };
         let summary = format!(
-            "{}{} is down, 0 of {} healthy: {}{}",
+            "{}{} {condition}, 0 of {} healthy: {}{}",
             self.namespace_prefix(),
             group_name(&key.name, name),
             counts.desired,
@@ -241,6 +268,28 @@ impl Evaluation<'_> {
         let caused_by = caused_by.or_else(|| explanation(self.state, self.record, first, self.now));
         let cause = ObservedCause::new(alert, name);
         Some(ObservedCause { grace: Some(grace), is_outage: true, caused_by, ..cause })
+    }
+
+    /// Returns when the state of a group has caught up with its recovery. Until then, an allocation that passes again is not
+    /// healthy yet, and the scheduler may not have seen that its node is back.
+    fn settled_at(&self, group: &str) -> Option<Timestamp> {
+        let recovered_at = |alloc: &Alloc| {
+            let returned_at =
+                self.state.nodes.get(&alloc.node).map(|node| node.since).filter(|at| *at > alloc.created_at);
+            returned_at.max(alloc.passing_since.filter(|_| !alloc.healthy))
+        };
+        let latest = self.state.active_allocs(self.record, group).filter_map(recovered_at).max();
+        latest.map(|at| at.plus(SETTLING_TIME))
+    }
+
+    /// Returns whether the notification of a lost node names a group as down.
+    fn is_listed_by_loss(&self, node: NodeId, group: &str) -> bool {
+        let Some(node) = self.state.nodes.get(&node) else { return false };
+        let is_muted = self.state.alerts.muted_until(&subject_of_loss(self.state, node), self.now).is_some();
+        let is_listed = |alloc: &Alloc| {
+            alloc.lost && !alloc.is_terminal() && *alloc.job == *self.record.key && *alloc.group == *group
+        };
+        !is_muted && !is_in_mass_loss(self.state, node) && self.state.allocs_on(node).any(is_listed)
     }
 
     /// Returns the subject of a node loss if the allocations that a group cannot place are all lost ones.

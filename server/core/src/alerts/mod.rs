@@ -4,6 +4,7 @@
 mod causes;
 pub mod clock_skew;
 pub mod conditions;
+pub mod hosts;
 mod interruptions;
 mod jobs;
 mod maintenance;

@@ -24,6 +24,8 @@ pub struct Observed {
     pub one_shots: Vec<Condition>,
     /// Jobs that can get a problem without an event, such as a held schedule or an overdue run.
     pub watched: BTreeSet<JobKey>,
+    /// The names of the nodes that share a host with one of several servers.
+    pub server_nodes: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +66,7 @@ impl Observed {
     /// Evaluates all subjects other than jobs. `found` holds the findings that do not come from the state, such as unreachable servers.
     pub fn update_cluster(&mut self, state: &State, mut found: Vec<Finding>, now: Timestamp) {
         found.extend(evaluate_cluster(state, now));
+        super::hosts::merge(state, &mut found, &self.server_nodes);
         let present: BTreeSet<&String> = found.iter().map(|(subject, _)| subject).collect();
         let is_gone = |subject: &&String| job_of(subject).is_none() && !present.contains(subject);
         let gone: Vec<String> = self.firing.keys().chain(&self.unknown).filter(is_gone).cloned().collect();

@@ -1,18 +1,16 @@
-//! The alert conditions of routes and their certificates. A route without a healthy copy is reported as `job_down`.
+//! The alert conditions of the certificates of routes. Failing requests are a problem of the route's job.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::ingress::{RouteEntry, Traffic, TrafficByRoute};
+use proto::ingress::RouteEntry;
 use proto::model::{AlertKind, RouteTls};
 use proto::time::Timestamp;
 
-use super::conditions::{Condition, Finding, new_alert, subject_of_job};
+use super::conditions::{Condition, Finding, new_alert};
 use crate::catalog::ingress;
 use crate::state::State;
 
-/// Fewer failed requests may come from one client that repeats a bad request.
-const MIN_SERVER_ERRORS: u64 = 10;
 /// The first order often fails only because a new DNS record has not spread yet.
 const MIN_FAILED_ORDERS: u32 = 2;
 /// A certificate raises an alert in the last sixth of its lifetime, but at most for this long.
@@ -22,15 +20,13 @@ const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(21 * 24 * 3600);
 /// a certificate that comes from a secret.
 pub fn findings(
     state: &State,
-    recent: &TrafficByRoute,
     validity_in_secret: impl Fn(&RouteEntry) -> Option<(Timestamp, Timestamp)>,
     now: Timestamp,
 ) -> Vec<Finding> {
     let mut found = BTreeMap::new();
     for entry in ingress::routes(state).iter().filter(|entry| !entry.is_stopped) {
         let route = Evaluation { state, entry, now };
-        let failing = recent.0.get(&entry.route.name()).and_then(|traffic| route.server_errors(traffic));
-        found.extend(failing.into_iter().chain(route.certificate(&validity_in_secret)).map(Finding::from));
+        found.extend(route.certificate(&validity_in_secret).map(Finding::from));
     }
     found.into_iter().collect()
 }
@@ -42,20 +38,6 @@ struct Evaluation<'s> {
 }
 
 impl Evaluation<'_> {
-    fn server_errors(&self, traffic: &Traffic) -> Option<Condition> {
-        let (name, failed, all) = (self.entry.route.name(), traffic.server_errors(), traffic.requests());
-        // The errors of an outage that the job's own alert reports stay in the figures for a while.
-        let subject = self.entry.job().map(subject_of_job);
-        let is_reported = self.state.alerts.open.values().any(|alert| {
-            Some(&alert.subject) == subject.as_ref() && alert.causes.values().any(|cause| cause.outage)
-        });
-        (failed >= MIN_SERVER_ERRORS && failed > all / 2 && !is_reported).then(|| {
-            let summary =
-                format!("route {name} answered {failed} of its last {all} requests with a 5xx status");
-            self.condition(AlertKind::RouteFailing, format!("route {name}"), summary, "")
-        })
-    }
-
     fn certificate(
         &self,
         in_secret: impl Fn(&RouteEntry) -> Option<(Timestamp, Timestamp)>,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::catalog::{CopyEntry, GroupEntry, GroupKey, NodeEntry, ServiceEntry};
+use proto::catalog::{CopyEntry, CopyFault, GroupEntry, GroupKey, NodeEntry, ServiceEntry};
 use proto::ids::{AllocId, NodeId};
 use proto::model::{AllocState, CheckResult, Desired, Group, Network, Service, TaskPhase};
 
@@ -70,18 +70,11 @@ fn container_names(group: &Group) -> BTreeSet<String> {
 
 /// Returns the entry of an allocation, or `None` if it is terminal or in a batch group.
 ///
-/// A lost allocation stays until it is replaced, because perhaps only its agent is down. The peer links find out.
+/// A lost allocation stays until its replacement serves, because perhaps only its agent is down. The peer links find out.
 #[must_use]
 pub fn copy_entry(state: &State, alloc: &Alloc) -> Option<CopyEntry> {
     let record = state.jobs.get(&alloc.job)?;
-    let holds_slot = || {
-        alloc.is_occupant()
-            && !record.stopped
-            && record.has_slot(&alloc.group, alloc.index)
-            && record.lost_of(&alloc.group, alloc.index) == Some(alloc.id)
-            && !state.is_replaced(alloc)
-    };
-    if alloc.is_terminal() || (alloc.lost && !holds_slot()) {
+    if alloc.is_terminal() || (alloc.lost && !state.stands_in(alloc)) {
         return None;
     }
     let spec = record.spec_of(alloc).filter(|spec| !spec.kind.is_batch())?;
@@ -100,13 +93,32 @@ pub fn copy_entry(state: &State, alloc: &Alloc) -> Option<CopyEntry> {
         node: alloc.node,
         slot: alloc.index,
         is_eligible: is_wanted && !awaits_promotion,
+        fault: fault_of(alloc),
         services: services.filter_map(|service| service_entry(state, alloc, spec, service)).collect(),
     })
 }
 
+fn fault_of(alloc: &Alloc) -> Option<CopyFault> {
+    if alloc.failing_checks().next().is_some() {
+        return Some(CopyFault::Checks);
+    }
+    alloc.fails_requests().then_some(CopyFault::Requests)
+}
+
 /// Returns whether [`copy_entry`] reads the same values from two records of an allocation.
 pub(super) fn has_same_entry(old: &Alloc, new: &Alloc) -> bool {
-    let values = |it: &Alloc| (it.state, it.desired, it.role, it.lost, it.version);
+    let values = |it: &Alloc| {
+        (
+            it.state,
+            it.desired,
+            it.role,
+            it.lost,
+            it.version,
+            it.fails_requests(),
+            it.is_passing(),
+            it.awaited_since,
+        )
+    };
     values(old) == values(new) && old.ports == new.ports && old.tasks == new.tasks
 }
 
@@ -154,8 +166,13 @@ pub(super) fn unknown_copies(state: &State) -> impl Iterator<Item = (GroupKey, A
                 && state.nodes.get(&occupant.node).is_some_and(|it| !state.awaits_report(it))
         });
         let is_eligible = !is_superseded && !node.orphans_to_stop.contains(&unknown.id);
-        let entry =
-            CopyEntry { node: node.identity.id, slot: origin.index, is_eligible, services: Vec::new() };
+        let entry = CopyEntry {
+            node: node.identity.id,
+            slot: origin.index,
+            is_eligible,
+            fault: None,
+            services: Vec::new(),
+        };
         Some((group, unknown.id, entry))
     })
 }

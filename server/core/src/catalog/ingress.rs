@@ -58,7 +58,13 @@ pub fn routes(state: &State) -> Vec<RouteEntry> {
 fn earlier_ports(record: &JobRecord, group: &str, route: &Route) -> Vec<String> {
     let is_same = |old: &&Route| {
         old.host == route.host
-            && **old == Route { port: old.port.clone(), tls: old.tls.clone(), ..route.clone() }
+            && **old
+                == Route {
+                    port: old.port.clone(),
+                    tls: old.tls.clone(),
+                    timeout: old.timeout,
+                    ..route.clone()
+                }
     };
     let groups = record.versions.iter().rev().filter_map(|version| version.job.groups.get(group));
     let mut ports: Vec<&str> =

@@ -139,6 +139,10 @@ impl Builder {
                 self.put_copy(group_of(alloc), alloc.id, after.and_then(|alloc| copy_entry(state, alloc)));
                 examined += 1;
             }
+            if let Some(lost) = after.and_then(|alloc| state.allocs.get(alloc.previous?)).filter(|it| it.lost)
+            {
+                self.put_copy(group_of(lost), lost.id, copy_entry(state, lost));
+            }
         }
         // The entry of a lost allocation or a canary also depends on the rest of its job.
         for record in state.jobs.changed_since(&old.jobs).filter_map(|(_, after)| after) {

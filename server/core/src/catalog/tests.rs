@@ -234,7 +234,7 @@ fn large_services_are_omitted_from_a_large_catalog() {
             tags: Vec::new(),
             meta: [].into(),
         };
-        Some(CopyEntry { node: NodeId(1), slot: 0, is_eligible: true, services: vec![service] })
+        Some(CopyEntry { node: NodeId(1), slot: 0, is_eligible: true, fault: None, services: vec![service] })
     };
     (0..40).for_each(|id| builder.put_copy(key("web"), AllocId(id), large(1 << 20)));
     assert_eq!((builder.bytes >> 20, builder.rows.common.len()), (32, 40));

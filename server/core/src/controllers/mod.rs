@@ -7,12 +7,14 @@ mod gc;
 pub mod liveness;
 pub mod mass_loss;
 mod schedule;
+mod watchdog;
 
 pub use alloc_health::AllocHealthController;
 pub use drain::DrainController;
 pub use gc::GcController;
 pub use mass_loss::MassLossController;
 pub use schedule::ScheduleController;
+pub use watchdog::Watchdog;
 
 use proto::time::Timestamp;
 

@@ -1,8 +1,8 @@
-//! Finds the task whose health check keeps an allocation from being healthy.
+//! Finds the health checks and the requests that keep an allocation from being healthy.
 
 use std::cmp::Reverse;
 
-use proto::model::{CheckResult, TaskStatus};
+use proto::model::{AlertKind, CheckResult, TaskStatus};
 use proto::view::Health;
 
 use super::{JobProblem, task_label};
@@ -29,4 +29,20 @@ pub(super) fn overdue(state: &State, record: &JobRecord) -> Vec<JobProblem> {
         Some(cause.of(alloc, Some(&task.name), "overdue health check"))
     };
     unknown.filter_map(describe).collect()
+}
+
+/// Returns the cause for an allocation that passes its checks, but does not serve the clients of its routes.
+pub(super) fn failing_requests(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<JobProblem> {
+    let observation = alloc.observation.as_ref().filter(|_| alloc.is_passing())?;
+    let text = format!("{} on {} {}", alloc.name(), state.node_name(alloc.node), alloc.request_problem()?);
+    let health = if alloc.fails_requests() { Health::Failing } else { Health::Unknown };
+
+    // The ingress sends the requests to the other copies.
+    let is_covered =
+        state.active_allocs(record, &alloc.group).any(|it| it.healthy && it.observation.is_none());
+    let kind = if is_covered { AlertKind::CheckFailing } else { AlertKind::RouteFailing };
+    Some(JobProblem {
+        kind,
+        ..JobProblem::new(health, Some(observation.since), text).of(alloc, None, "requests")
+    })
 }

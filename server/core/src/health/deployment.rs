@@ -252,6 +252,7 @@ pub(crate) fn halt_message(record: &JobRecord, group: &str, halt: &Halt) -> Stri
     let purpose = match halt.cause {
         RolloutReason::Drain => "move off a draining node",
         RolloutReason::Rebalance => "be rebalanced",
+        RolloutReason::Hang => "replace a copy that does not answer",
         RolloutReason::Deployment => "be updated",
         RolloutReason::Template => "be restarted for a changed template",
     };

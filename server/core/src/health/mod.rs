@@ -67,7 +67,7 @@ impl JobHealth {
 /// Returns a job's health, which is the worst health of its groups. The counts must come from the same state;
 /// `now` may be later than the state's time.
 ///
-/// - Failing: a failed slot is empty, a health check fails, the Docker daemon is unreachable, or a task has
+/// - Failing: a failed slot is empty, health checks or requests fail, or a task has
 ///   crashed and not yet recovered. A task has recovered once it has run longer than every attempt in its
 ///   crash loop, or for the restart policy's `max_delay`. This is stricter than the allocation's
 ///   `healthy` flag.
@@ -215,7 +215,11 @@ fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<JobProblem
         let tasks = unrecovered_tasks(state, record, alloc, now);
         tasks.into_iter().map(move |task| crash_loop(state, record, alloc, task, now))
     });
-    empty.chain(active().flat_map(down)).chain(looping).collect()
+    empty
+        .chain(active().flat_map(down))
+        .chain(looping)
+        .chain(active().filter_map(|alloc| checks::failing_requests(state, record, alloc)))
+        .collect()
 }
 
 /// Returns a cause for each task with a failing health check, oldest first.
@@ -232,11 +236,13 @@ fn unhealthy(state: &State, alloc: &Alloc) -> Vec<JobProblem> {
     causes
 }
 
-/// Returns the cause for an allocation whose containers are in an unknown state because the Docker daemon is
-/// unreachable.
+/// Returns the cause for an allocation that does not work while its Docker daemon is unreachable.
 fn docker_unreachable(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<JobProblem> {
     let group = record.spec_of(alloc)?;
-    let node = state.nodes.get(&alloc.node).filter(|_| group.has_containers() && !alloc.lost)?;
+    let node = state
+        .nodes
+        .get(&alloc.node)
+        .filter(|_| group.has_containers() && !alloc.lost && !alloc.is_passing())?;
     let error = node.identity.attributes.get("docker.error")?;
     let (name, node) = (alloc.name(), &node.identity.name);
     let text = format!("{name} on {node}: the Docker daemon is not responding: {error}");

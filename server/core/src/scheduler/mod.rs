@@ -38,6 +38,7 @@ pub use one_off::{OneOffPlacement, active_groups, place_one_off};
 pub use precedence::Precedence;
 pub use queue::SchedulingQueue;
 pub use rebalance::{RebalancePlan, plan_rebalance, shared_node_warnings};
+pub(crate) use reconcile::{fits_elsewhere, stop_time_of};
 pub use restore::{RestoreRequest, plan_restore};
 pub use simulate_loss::{GroupLoss, Loss, simulate_loss};
 pub use system::{DesiredSlots, desired_slots};

@@ -4,13 +4,15 @@ use proto::ids::NodeId;
 use proto::model::Group;
 
 use super::filter::cache::FeasibilityCache;
-use super::filter::constraints::Constraints;
-use crate::state::{GroupState, JobRecord, State};
+use super::filter::constraints::{ConstraintViolation, Constraints};
+use crate::state::{Alloc, GroupState, JobRecord, State};
 
 /// Evaluates the constraints of a system group against the nodes.
 pub(super) struct SystemGroup<'s> {
     state: &'s State,
     constraints: Constraints,
+    /// The violation of a node that lacks only Docker.
+    lacks_docker: Option<ConstraintViolation>,
 }
 
 impl<'s> SystemGroup<'s> {
@@ -20,12 +22,24 @@ impl<'s> SystemGroup<'s> {
         group: &Group,
         cache: &mut FeasibilityCache,
     ) -> Self {
-        Self { state, constraints: Constraints::new(state, namespace, group, std::iter::empty(), cache) }
+        let docker = group.all_constraints().position(|text| text == Group::DOCKER_CONSTRAINT);
+        Self {
+            state,
+            lacks_docker: docker.map(ConstraintViolation::Constraint),
+            constraints: Constraints::new(state, namespace, group, std::iter::empty(), cache),
+        }
     }
 
     /// Returns whether a node meets the constraints, regardless of its capacity and eligibility.
     pub(super) fn matches(&self, node: NodeId) -> bool {
         self.constraints.allows(self.state, node)
+    }
+
+    /// Returns whether an allocation may stay on its node. A container needs no Docker daemon to keep running.
+    pub(super) fn keeps(&self, alloc: &Alloc) -> bool {
+        let Some(class) = self.state.nodes.class_of(alloc.node) else { return false };
+        let violation = self.constraints.violation(self.state, class, alloc.node);
+        violation.is_none() || (violation == self.lacks_docker && alloc.running_since.is_some())
     }
 
     /// Returns the schedulable nodes that meet the constraints.
@@ -69,8 +83,9 @@ pub fn desired_slots(state: &State, record: &JobRecord, name: &str) -> DesiredSl
         let slot = memory.node_slots.slot_of(row.node);
         let is_up = || state.nodes.is_up(row.node);
         let is_done = slot.is_some_and(|slot| memory.done.contains(&slot)) && is_up();
-        let is_filled = slot.is_some_and(|slot| record.occupant_of(name, slot).is_some());
-        if (row.schedulable || is_filled || is_done) && system_group.matches(row.node) {
+        let occupant = slot.and_then(|slot| state.occupant(record, name, slot));
+        let is_kept = occupant.is_some_and(|alloc| alloc.node == row.node && system_group.keeps(alloc));
+        if is_kept || ((row.schedulable || occupant.is_some() || is_done) && system_group.matches(row.node)) {
             desired.slots += 1;
             desired.done += u32::from(is_done);
         }

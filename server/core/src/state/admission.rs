@@ -10,7 +10,7 @@ use proto::model::{Liveness, MonitoredKind, MonitoredResource, NodeIdentity};
 use proto::time::Timestamp;
 use proto::view::NodeStatus;
 
-use super::{Alloc, NodeRecord, State};
+use super::{Alloc, NO_PROGRESS, NodeRecord, State};
 use crate::fence::fence_wait;
 
 /// The name of the node condition that is raised while a duplicate agent tries to register.
@@ -108,7 +108,8 @@ pub fn decide(
 #[must_use]
 pub fn is_raised_by_servers(resource: &MonitoredResource) -> bool {
     resource.kind == MonitoredKind::Agent
-        && [DUPLICATE_AGENT, UNKNOWN_ALLOCS, NodeStatus::DRAIN_FAILED].contains(&resource.name.as_str())
+        && [DUPLICATE_AGENT, UNKNOWN_ALLOCS, NO_PROGRESS, NodeStatus::DRAIN_FAILED]
+            .contains(&resource.name.as_str())
 }
 
 impl NodeRecord {

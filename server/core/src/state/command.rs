@@ -158,6 +158,7 @@ pub enum Kind {
         resources: Vec<MonitoredResource>,
     },
     RecordJobHealth(Vec<(JobKey, HealthInterval)>),
+    Watchdog(Vec<super::WatchdogStep>),
     /// Updates alert routing or the delivery state of notifications.
     ChangeAlerts(Box<AlertChange>),
     /// Changes or releases the volume bindings of slots that have no allocation.

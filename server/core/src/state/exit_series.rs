@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Alloc, JobRecord, MIN_HEALTHY_TIME, State};
 
-/// After a single exit, a run of this length is a recovery, so that the next exit is a separate incident.
+/// A task that exits again within this time has a recurring fault, such as a memory leak, however well it runs in between.
+const RECURRENCE: Duration = Duration::from_secs(300);
+/// After a single exit, a run of this length is a recovery.
 const SEPARATING_RUN: Duration = Duration::from_secs(10);
 /// The period for which messages count the exits.
 const RECENT: Duration = Duration::from_secs(60);
@@ -32,6 +34,9 @@ pub struct ExitSeries {
     /// A run of this length always counts as stable, because it resets the restart policy.
     #[serde(with = "millis")]
     stable_after: Duration,
+    /// The last run between two exits, if it was long enough to look like a recovery.
+    #[serde(default, with = "optional_millis")]
+    period: Option<Duration>,
     /// A node that returns reports exits of an unknown age. Such an exit is a series by itself.
     is_late: bool,
 }
@@ -72,10 +77,13 @@ impl ExitSeries {
     }
 
     /// Returns how long the next attempt must run to count as recovered: longer than any run in the series,
-    /// but at most `stable_after`. Returns `None` after a single exit that followed a stable run.
+    /// but at most `stable_after`, and clearly longer than the period of a recurring fault.
+    /// Returns `None` after a single exit that followed a stable run.
     #[must_use]
     pub fn recovery_time(&self) -> Option<Duration> {
-        self.longest.map(|longest| self.stable_after.min(longest.saturating_add(MIN_HEALTHY_TIME)))
+        let after_loop =
+            self.longest.map(|longest| self.stable_after.min(longest.saturating_add(MIN_HEALTHY_TIME)));
+        after_loop.max(self.period.map(|period| period.saturating_add(period / 2)))
     }
 
     /// Describes the number of exits if there were several, such as `3 exits in the last minute`.
@@ -91,6 +99,8 @@ impl ExitSeries {
 
     /// Adds an exit to `current`, or begins a new series if the run before it was a recovery.
     fn add(current: &mut Option<Self>, exit: Exit) {
+        let has_exited = current.as_ref().is_some_and(|series| series.exits > 0 && !series.is_late);
+        let period = exit.run_time.filter(|time| has_exited && (SEPARATING_RUN..RECURRENCE).contains(time));
         current.take_if(|series| {
             let recovery = series.recovery_time().unwrap_or(exit.stable_after.min(SEPARATING_RUN));
             series.is_late || exit.run_time.is_some_and(|run_time| run_time >= recovery)
@@ -103,6 +113,7 @@ impl ExitSeries {
         }
         series.recent.push(exit.at);
         series.longest = series.longest.max(exit.run_time.filter(|run_time| *run_time < exit.stable_after));
+        series.period = period.or(series.period);
         series.stable_after = exit.stable_after;
         series.is_late = exit.is_late;
     }

@@ -35,6 +35,7 @@ mod members;
 mod node_slots;
 mod node_table;
 mod nodes;
+mod observation;
 mod oom;
 pub mod passwords;
 mod plan;
@@ -87,6 +88,7 @@ pub use members::{Authority, OperatorToken, Revocation};
 pub use node_slots::NodeSlots;
 pub use node_table::{FittingNode, Load, NodeTable, Row, RowIndex, Score, Utilization};
 pub use nodes::{ALLOCS_PER_NODE, Nodes};
+pub use observation::{NO_PROGRESS, Observation, WatchdogStep};
 pub use oom::OomSeries;
 pub use plan::{
     DecidingScore, PlaceReason, Plan, PlanItem, PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep,

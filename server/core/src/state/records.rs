@@ -328,6 +328,9 @@ pub struct Alloc {
     pub lost_at: Option<Timestamp>,
     /// The allocation has passed its checks for at least the minimum healthy time.
     pub healthy: bool,
+    /// What other nodes see of the allocation, if that differs from its own reports.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub observation: Option<Box<super::Observation>>,
     /// Since when all tasks have been running.
     pub running_since: Option<Timestamp>,
     /// Since when all tasks have been running and passing their checks. Equals `running_since` if there are

@@ -32,6 +32,8 @@ pub enum RolloutReason {
     Deployment,
     Template,
     Rebalance,
+    /// The occupant [hangs](Alloc::hangs).
+    Hang,
 }
 
 impl RolloutReason {
@@ -42,6 +44,7 @@ impl RolloutReason {
             Self::Deployment => StopReason::Replaced,
             Self::Template => StopReason::TemplateChanged,
             Self::Rebalance => StopReason::Rebalanced,
+            Self::Hang => StopReason::Unresponsive,
         }
     }
 }
@@ -96,6 +99,10 @@ impl State {
             RolloutReason::Deployment => !record.current().has_spec_of(alloc),
             RolloutReason::Template => alloc.tasks.iter().any(|task| task.templates_changed),
             RolloutReason::Rebalance => record.rebalance.target_of(alloc.id).is_some(),
+            // A deployment needs the slots for its own replacements.
+            RolloutReason::Hang => {
+                alloc.hangs() && record.may_overlap(alloc) && !record.current().deployment.is_timed()
+            }
         }
     }
 

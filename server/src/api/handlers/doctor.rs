@@ -64,6 +64,13 @@ fn of_state(state: &State) -> Vec<Diagnosis> {
     if state.alerts.channels.is_empty() {
         let message = "no alert channel is configured, so failures are not notified";
         found.push(Diagnosis::warning(Topic::Alerts, message, "run `minijob alert add`"));
+    } else if jobspec::alertfile::read_stored(&state.alerts.text).is_ok_and(|file| file.heartbeat.is_none()) {
+        let message = "no heartbeat is configured, so nobody is notified if all servers are down";
+        found.push(Diagnosis::warning(
+            Topic::Alerts,
+            message,
+            "run `minijob alert heartbeat URL` with the URL of an external monitor",
+        ));
     }
     found
 }

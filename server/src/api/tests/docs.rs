@@ -119,6 +119,7 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
         lag: Some(0),
         version: Some(crate::status::version()),
         free_disk: Some(40 << 30),
+        data_dir: None,
         certificate_expires_at: Some(world.now),
         clock_offset_ms: Some(0),
     };

@@ -20,6 +20,8 @@ pub fn ingress_status(
             requests: traffic.requests(),
             client_errors: traffic.responses[3],
             server_errors: traffic.server_errors(),
+            unanswered: traffic.unanswered,
+            max_latency_ms: traffic.max_micros / 1000,
             mean_latency_ms: traffic.total_micros / traffic.requests().max(1) / 1000,
         });
         RouteView { traffic, ..route(state, &nodes, entry) }

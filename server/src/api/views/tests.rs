@@ -169,7 +169,7 @@ fn short_lived_task_never_looks_healthy_between_crashes() {
     mark_healthy(&mut world, id);
     world.advance(3);
     assert_eq!(brief(&world, "web").0, Health::Healthy, "it has outlasted all earlier attempts");
-    world.advance(60);
+    world.advance(600);
     let again = world.now;
     dies_after(&mut world, id, 0, 2);
     mark_healthy(&mut world, id);
@@ -501,7 +501,7 @@ fn running_service_with_metrics_is_a_scrape_target() {
 }
 
 #[test]
-fn job_is_failing_when_docker_is_unavailable() {
+fn unavailable_docker_is_a_failure_only_for_a_container_that_does_not_run() {
     let mut world = World::new(1);
     let mut web = job("web", 1);
     for task in web.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
@@ -517,6 +517,10 @@ fn job_is_failing_when_docker_is_unavailable() {
     let held = AllocStatus::new(id, 0, alloc.state, alloc.tasks.to_vec());
     let reported = vec![(world.state.cluster_epoch.expect("a cluster"), held, alloc.resources)];
     world.apply(Kind::RegisterNode { identity: away, reported, seen: None });
+    assert_eq!(brief(&world, "web").0, Health::Healthy);
+
+    let task = world.state.allocs.get(id).expect("the allocation").tasks[0].clone();
+    world.report(id, AllocState::Running, vec![TaskStatus { phase: TaskPhase::Starting, ..task }]);
     let shown = status(&world, "web").summary;
     let why = "web.0 on n1: the Docker daemon is not responding: /run/d.sock: Connection refused";
     assert_eq!((shown.health, shown.message.as_str()), (Health::Failing, why));

@@ -11,7 +11,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{clock, controller_loop, external_services, fitness, job_health, liveness, scheduler_loop};
+use super::{
+    clock, controller_loop, external_services, fitness, job_health, liveness, scheduler_loop, watchdog,
+};
 use crate::alerts::{self, Alerting};
 use crate::backup::scheduled::ScheduledBackups;
 use crate::backup::uploads;
@@ -135,6 +137,7 @@ fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()
     loops.spawn(controller_loop::run(cluster(), "mass_loss", MassLossController));
     loops.spawn(external_services::run(cluster(), context.monitored.clone()));
     loops.spawn(job_health::run(cluster()));
+    loops.spawn(watchdog::run(cluster()));
     loops.spawn(clock::tick(cluster()));
     alerts::spawn(&mut loops, &context.alerts, context.snapshots.as_ref());
     loops.spawn(uploads::run(cluster(), context.alerts.secret_store.clone()));

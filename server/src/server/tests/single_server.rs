@@ -260,6 +260,10 @@ async fn node_without_heartbeats_is_lost_and_rescheduled() {
     let down = state.nodes.get(&one.identity.id).map(|node| node.liveness);
     assert_eq!(down, Some(Liveness::Down));
     assert!(active(&state).iter().all(|(_, node)| *node == two.identity.id), "{:?}", active(&state));
+    two.report(&two.to_run(), AllocState::Running).await;
+    let all_pass = |state: &State| state.allocs.iter().all(|(_, alloc)| alloc.lost || alloc.is_passing());
+    fixture.until("the replacement runs", all_pass).await;
+
     // The node returns, still running the allocation that was replaced.
     let held = assigned.iter().map(|id| one.reported_alloc(*id, AllocState::Running)).collect();
     let mut back = Agent::register(&fixture.connector(), one.identity.clone(), held).await.unwrap();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::catalog::Update;
 use proto::encoding::{decode, encode};
-use proto::ingress::{Config, Value};
+use proto::ingress::{Config, CopyState, TrafficReport, Value};
 use server_core::catalog::Rows;
 use server_core::state::State;
 
@@ -37,12 +37,18 @@ impl Session {
         updates.map(|update| encode(&update).into()).collect()
     }
 
-    /// Ignores the report of a node that is not an ingress node.
+    /// A node without an ingress can only report that it reaches a lost copy.
     pub(super) fn handle_traffic(&self, report: &[u8]) {
-        if let Some((config, _)) = &self.ingress
-            && let Ok(report) = decode(report)
-        {
-            self.hub.cluster().traffic().record(report, &config.routes);
+        let Ok(TrafficReport { routes, mut copies }) = decode(report) else { return };
+        let (traffic, state) = (self.hub.cluster().traffic(), self.hub.cluster().snapshot());
+
+        copies.0.retain(|id, verdict| {
+            state.allocs.get(*id).is_some()
+                && (self.ingress.is_some() || verdict.state == CopyState::Reachable)
+        });
+        traffic.record_verdicts(self.node, copies);
+        if let Some((config, _)) = &self.ingress {
+            traffic.record(routes, &config.routes);
         }
     }
 }

@@ -120,6 +120,12 @@ impl Item {
     }
 }
 
+/// Returns the node whose loss is the reason why a job cannot be placed.
+fn lost_node(job: &JobStatus) -> Option<&str> {
+    let lost = job.allocs.iter().find(|alloc| alloc.lost && !alloc.state.is_terminal())?;
+    (job.summary.health == Health::Waiting).then_some(&lost.node_name)
+}
+
 /// Returns the task of a failing job that failed last.
 fn latest_failure(job: &JobStatus) -> Option<(&AllocView, &TaskView)> {
     let tasks = job.allocs.iter().flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
@@ -133,8 +139,20 @@ fn latest_failure(job: &JobStatus) -> Option<(&AllocView, &TaskView)> {
 
 impl Overview {
     pub(super) fn inbox(&self) -> Vec<Item> {
-        let mut items: Vec<Item> =
-            self.hosts().chain(self.conditions()).chain(self.details.iter().map(Item::of_job)).collect();
+        let mut items: Vec<Item> = self.hosts().into_iter().chain(self.conditions()).collect();
+        for header in &self.details {
+            let job = Item::of_job(header);
+            let subject =
+                lost_node(&header.job).filter(|_| job.rank == Rank::Job).map(|node| format!("node {node}"));
+            match items.iter_mut().find(|host| subject.as_ref().is_some_and(|it| host.subjects.contains(it)))
+            {
+                Some(host) => {
+                    host.cause += &format!(" Job {} waits for it.", job.name);
+                    host.subjects.extend(job.subjects);
+                }
+                None => items.push(job),
+            }
+        }
         for (key, since, cause) in &self.out_of_memory {
             let target = (job_name(&key.namespace, &key.name), links::job(&key.namespace, &key.name));
             if items.iter().all(|item| item.id != target.0) {
@@ -161,18 +179,32 @@ impl Overview {
         items
     }
 
-    fn hosts(&self) -> impl Iterator<Item = Item> {
+    /// A server and a node on one host share a line.
+    fn hosts(&self) -> Vec<Item> {
         let down = |target, cause| Item::new(Rank::Host, Badge::new(Tone::Bad, "down"), target, cause);
-        let servers = self.servers.items.iter().filter(|server| !server.reachable).map(move |server| {
-            let cause = format!("The server does not respond at {}.", server.address);
-            down((format!("Server {}", server.name), links::CLUSTER.to_owned()), cause)
-        });
-        let nodes = self.nodes.items.iter().filter(|node| node.liveness == Liveness::Down).map(move |node| {
-            let cause = format!("The agent at {} has stopped sending heartbeats.", node.address);
+        let quorum = || "cluster quorum".to_owned();
+        let mut servers: Vec<_> = self.servers.items.iter().filter(|server| !server.reachable).collect();
+        let mut items = Vec::new();
+
+        for node in self.nodes.items.iter().filter(|node| node.liveness == Liveness::Down).take(SHOWN) {
+            let mut cause = format!("The agent at {} has stopped sending heartbeats.", node.address);
+            let mut subjects = vec![format!("node {}", node.name)];
+            let prefix = format!("{}:", node.address);
+            for server in servers.extract_if(.., |it| it.name == node.name || it.address.starts_with(&prefix))
+            {
+                cause += &format!(" Server {} on that host does not respond either.", server.name);
+                subjects.push(quorum());
+            }
             let item = down((format!("Node {}", node.name), links::node(&node.name)), cause);
-            Item { since: Some(node.since), subjects: vec![format!("node {}", node.name)], ..item }
-        });
-        servers.chain(nodes.take(SHOWN))
+            items.push(Item { since: Some(node.since), subjects, ..item });
+        }
+
+        for server in servers {
+            let cause = format!("The server does not respond at {}.", server.address);
+            let item = down((format!("Server {}", server.name), links::CLUSTER.to_owned()), cause);
+            items.push(Item { subjects: vec![quorum()], ..item });
+        }
+        items
     }
 
     fn conditions(&self) -> impl Iterator<Item = Item> {

@@ -21,7 +21,7 @@ fn group(service: &str, ports: &[u16]) -> GroupEntry {
         let (tags, meta) = (vec![format!("t{port}")], BTreeMap::new());
         let services = vec![ServiceEntry { name: service.into(), address: None, port: *port, tags, meta }];
         let node = NodeId((*port == 2).into());
-        (AllocId((*port).into()), CopyEntry { node, slot: 0, is_eligible: *port != 1, services })
+        (AllocId((*port).into()), CopyEntry { node, slot: 0, is_eligible: *port != 1, fault: None, services })
     };
     GroupEntry {
         address: Some(Ipv4Addr::LOCALHOST),

@@ -58,21 +58,25 @@ async fn failed_connect_tries_the_next_copy_and_loses_no_byte() {
 }
 
 #[tokio::test]
-async fn connection_without_a_candidate_waits_briefly_and_slot_ignores_health() {
+async fn connection_without_a_candidate_is_held_and_slot_ignores_health() {
     let mut cluster = Cluster::new(2).await;
     cluster.place_echo(1, 1).await;
     let (caller, host) = (&cluster.nodes[0], &cluster.nodes[1]);
     until(|| caller.is_live(GROUP)).await;
     host.set_ready(1, false);
-    assert!(until(|| !caller.is_live(GROUP)).await >= Duration::from_millis(250));
+    until(|| caller.is_holding(GROUP)).await;
     assert!(caller.is_live(SLOT));
     assert_eq!(caller.greeted(SLOT).await.1, 1);
-    assert_reset(&mut caller.open("default", GROUP).await).await;
     let mut early = caller.open("default", GROUP).await;
-    sleep(Duration::from_millis(200)).await;
+    sleep(SECOND * 2).await;
     host.set_ready(1, true);
     assert_eq!(early.read_u8().await.unwrap(), 1);
     assert!(caller.is_live(GROUP));
+
+    host.set_ready(1, false);
+    sleep(crate::peers::HOLD_TIMEOUT).await;
+    until(|| !caller.is_live(GROUP)).await;
+    assert_reset(&mut caller.open("default", GROUP).await).await;
 }
 
 #[tokio::test]
@@ -162,7 +166,7 @@ async fn upgrade_fails_no_connection_and_the_old_process_ends_with_its_last_one(
     new_caller.proxy.settled().await;
     assert!(new_caller.is_live(GROUP));
     new.set_ready(1, false);
-    until(|| !caller.is_live(GROUP)).await;
+    until(|| caller.is_holding(GROUP)).await;
 }
 
 #[tokio::test]
@@ -243,7 +247,7 @@ async fn job_at_its_limit_leaves_room_for_another_job_and_is_reported() {
 }
 
 #[tokio::test]
-async fn drain_waits_for_open_connections_unless_the_only_copy_is_idle() {
+async fn drain_waits_for_open_connections_only_if_another_copy_serves() {
     let mut cluster = Cluster::new(2).await;
     cluster.place_echo(1, 1).await;
     cluster.wait_for_candidates(1).await;
@@ -252,14 +256,20 @@ async fn drain_waits_for_open_connections_unless_the_only_copy_is_idle() {
     assert!(!is_drained(SECOND / 10).await, "a ready copy can still get connections");
     let (mut socket, _) = cluster.nodes[0].greeted(GROUP).await;
     cluster.nodes[1].set_ready(1, false);
-    for _ in 0..8 {
-        assert_echoes(&mut socket).await;
-        assert!(!is_drained(SECOND / 5).await);
+    let keep_busy = async {
+        loop {
+            assert_echoes(&mut socket).await;
+            sleep(SECOND / 10).await;
+        }
+    };
+    tokio::select! {
+        is_drained = is_drained(TIMEOUT) => assert!(is_drained),
+        () = keep_busy => {}
     }
-    assert!(is_drained(TIMEOUT).await);
+
     cluster.place_echo(2, 0).await;
-    until(|| cluster.nodes[1].is_live(GROUP)).await;
-    assert!(!is_drained(SECOND).await);
+    until(|| cluster.nodes[1].is_live(GROUP) && !cluster.nodes[1].is_holding(GROUP)).await;
+    assert!(!is_drained(SECOND * 2).await);
     drop(socket);
     assert!(is_drained(TIMEOUT).await);
 }

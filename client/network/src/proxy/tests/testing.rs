@@ -83,6 +83,7 @@ fn alloc(addresses: Vec<SocketAddr>) -> LocalAlloc {
         group: key(),
         slot: 0,
         is_ready: true,
+        is_slow: false,
         access: Default::default(),
         ports: [(PORT, LocalPort { addresses, is_published: false })].into(),
         containers: vec![],
@@ -112,6 +113,10 @@ impl Node {
 
     pub fn address(&self) -> SocketAddr {
         self.listener.local_addr().unwrap()
+    }
+
+    pub fn is_holding(&self, address: Ipv4Addr) -> bool {
+        self.proxy.peers().is_holding(address)
     }
 
     pub fn is_live(&self, address: Ipv4Addr) -> bool {
@@ -180,7 +185,13 @@ impl Cluster {
             .tables
             .allocs
             .send_modify(|allocs| drop(allocs.insert(AllocId(id), alloc(vec![address]))));
-        let copy = CopyEntry { node: NodeId(node as u64), slot: 0, is_eligible: true, services: vec![] };
+        let copy = CopyEntry {
+            node: NodeId(node as u64),
+            slot: 0,
+            is_eligible: true,
+            fault: None,
+            services: vec![],
+        };
         self.copies.insert(AllocId(id), copy);
         self.publish();
     }

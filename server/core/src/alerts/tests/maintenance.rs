@@ -192,7 +192,7 @@ fn unrelated_failures_notify_during_a_maintenance() {
     type Case = (fn(&mut Cluster), &'static [&'static str]);
     let cases: [Case; 5] = [
         (|it| it.crash(it.slot(0), 1), &["job_down", "task_failed"]),
-        (|it| it.world.lose(it.world.node(1)), &["job_down", "node_lost"]),
+        (|it| it.world.lose(it.world.node(1)), &["node_lost"]),
         (|it| drop(it.world.put(huge(job("new", 1)))), &["unplaceable"]),
         (|it| drop(it.world.put(pinned(job("new", 1), "n7"))), &["unplaceable"]),
         (|it| drop(it.world.put(depending(job("new", 1), Some("absent"), None))), &["unplaceable"]),

@@ -326,14 +326,58 @@ fn outage_during_the_resolve_delay_is_a_new_incident_and_flapping_is_spaced_out(
 }
 
 #[test]
-fn lost_node_explains_an_outage_only_for_a_while() {
+fn lost_node_is_one_notification_that_lists_what_it_took_down() {
     let mut cluster = Cluster::new(1, job("web", 1), ONE_CHANNEL);
     cluster.world.lose(cluster.world.node(0));
     cluster.world.settle();
-    cluster.wait(29);
+    cluster.wait(400);
+
+    assert!(cluster.last().details[0].starts_with("still down: web.0"), "{:?}", cluster.last());
     assert_eq!(cluster.take(), ["firing a node_lost"]);
+}
+
+#[test]
+fn return_of_a_node_does_not_report_the_wait_that_it_ends() {
+    let mut cluster = Cluster::new(1, job("web", 1), ONE_CHANNEL);
+    let status = cluster.status(cluster.slot(0), |_| {});
+    cluster.world.lose(cluster.world.node(0));
+    cluster.world.settle();
+    cluster.wait(70);
+    assert_eq!(cluster.take(), ["firing a node_lost"]);
+
+    cluster.world.register(0, vec![(CLUSTER_EPOCH, status)]);
+    cluster.evaluate();
+    cluster.world.settle();
     cluster.wait(120);
+    assert_eq!(cluster.take(), ["resolved a node_lost"]);
+}
+
+#[test]
+fn replacement_that_misses_its_deadline_is_a_second_problem() {
+    let mut cluster = Cluster::new(2, job("web", 1), ONE_CHANNEL);
+    cluster.world.lose(cluster.world.alloc(cluster.slot(0)).node);
+    cluster.world.settle();
+    cluster.wait(120);
+    assert_eq!(cluster.take(), ["firing a node_lost"]);
+
+    cluster.wait(200);
     assert_eq!(cluster.take(), ["firing a job_down"]);
+}
+
+#[test]
+fn task_that_exits_every_30_seconds_is_unhealthy_until_it_is_stable() {
+    let mut cluster = Cluster::new(1, job("web", 1), ONE_CHANNEL);
+    let id = cluster.slot(0);
+
+    for round in 0..5 {
+        cluster.crash(id, 137);
+        cluster.restart(id);
+        cluster.wait(30);
+        assert_eq!(cluster.health().health == proto::view::Health::Healthy, round == 0, "round {round}");
+    }
+
+    cluster.wait(30);
+    assert_eq!(cluster.health().health, proto::view::Health::Healthy);
 }
 
 #[test]

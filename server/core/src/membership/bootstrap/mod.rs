@@ -60,6 +60,9 @@ pub struct PeerInfo {
     pub keys: Vec<u64>,
     /// Free bytes on the data directory's disk. `None` if unknown or not reported.
     pub free_disk: Option<u64>,
+    /// The directory on that disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_dir: Option<String>,
     /// When the server's certificate expires. `None` if it has no certificate or does not report it.
     pub certificate_expires_at: Option<Timestamp>,
     /// The server's wall clock when it reported this status.

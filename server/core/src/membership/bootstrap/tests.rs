@@ -29,6 +29,7 @@ fn fresh(id: u64) -> PeerInfo {
         applied: 0,
         keys: vec![],
         free_disk: None,
+        data_dir: None,
         certificate_expires_at: None,
         wall: proto::time::Timestamp(0),
     }

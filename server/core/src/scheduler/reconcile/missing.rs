@@ -14,7 +14,7 @@ use super::{GroupDiff, SlotRequest};
 use crate::scheduler::capacity::ProposedCapacity;
 use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::filter::{FilterReason, Request};
-use crate::state::{Alloc, Blocker, RolloutReason, Stage, VersionRecord};
+use crate::state::{Alloc, Blocker, JobRecord, RolloutReason, Stage, State, VersionRecord};
 
 /// A rollout waits for a lost allocation that may be replaced within this time, for example after a short fence.
 const SHORT_WAIT: Duration = Duration::from_secs(30);
@@ -168,4 +168,18 @@ impl GroupView<'_> {
         }
         best
     }
+}
+
+/// Returns whether another node could take the slot of `alloc` now.
+pub(crate) fn fits_elsewhere(state: &State, record: &JobRecord, alloc: &Alloc) -> bool {
+    let Some(version) = record.slot_version(&alloc.group, alloc.index) else { return false };
+    let Some(request) =
+        Request::for_version(state, record, (version, &alloc.group), &mut FeasibilityCache::default())
+    else {
+        return false;
+    };
+
+    let capacity = ProposedCapacity::new(state);
+    let mut others = capacity.table.all().filter(|(_, row)| row.schedulable && row.node != alloc.node);
+    others.any(|(index, row)| request.filter_reason_if_schedulable(index, &row, &capacity).is_none())
 }

@@ -32,7 +32,9 @@ use crate::state::{
     Alloc, JobRecord, MoveCause, PlanStop, PlanUpdate, Replacement, RolloutReason, RolloutStep, Stage, State,
 };
 use group::GroupView;
+pub(crate) use missing::fits_elsewhere;
 use outcome::Progress;
+pub(crate) use outcome::stop_time_of;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupDiff {

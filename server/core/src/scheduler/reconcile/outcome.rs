@@ -180,7 +180,7 @@ fn stop_time(state: &State, record: &JobRecord) -> Duration {
 }
 
 /// Returns how long one allocation may take to exit.
-pub(super) fn stop_time_of(spec: &Group) -> Duration {
+pub(crate) fn stop_time_of(spec: &Group) -> Duration {
     let delay = spec.shutdown_delay.unwrap_or_else(|| spec.default_shutdown_delay());
     let delay = delay.max(spec.drain_timeout.unwrap_or(Group::DEFAULT_DRAIN_TIMEOUT));
     spec.tasks.values().map(|task| task.stop_timeout).fold(delay, Duration::saturating_add)

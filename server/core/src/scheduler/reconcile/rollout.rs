@@ -1,8 +1,9 @@
-//! Replaces running allocations a few at a time, for a new version, a drain, a changed template or a rebalance.
+//! Replaces running allocations a few at a time, for a new version, a drain, a changed template, a rebalance or a hang.
 //!
 //! `docs/design/deployments.md` describes the roles, the two orders and the healthy minimum.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use proto::ids::{AllocId, NodeId};
 use proto::model::{AllocState, Desired, Migrate, Order, StopReason};
@@ -12,6 +13,12 @@ use super::missing::Fit;
 use super::{GroupDiff, Replace, SlotRequest};
 use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::state::{Alloc, Blocker, Phase, PlanStop, Replacement, RolloutReason, RolloutStep, Stage};
+
+/// How long a replacement serves beside an occupant that hangs. If a dependency or the load is the cause, the replacement
+/// hangs too within this time, and nothing is stopped.
+const HANG_PROBATION: Duration = Duration::from_secs(60);
+/// How often the scheduler looks for room for such a replacement.
+const HANG_RETRY: Duration = Duration::from_secs(10);
 
 enum Verdict {
     HandOver,
@@ -94,9 +101,10 @@ impl<'a> GroupView<'a> {
     fn is_wanted(&self, new: &Alloc, replacement: Replacement) -> bool {
         let has_version = match replacement.cause {
             RolloutReason::Deployment => self.is_current(new),
-            RolloutReason::Drain | RolloutReason::Template | RolloutReason::Rebalance => {
-                self.record.matches_slot(new)
-            }
+            RolloutReason::Drain
+            | RolloutReason::Template
+            | RolloutReason::Rebalance
+            | RolloutReason::Hang => self.record.matches_slot(new),
         };
         // A fresh attempt renders the templates again, and avoids a node that has begun to drain. It is not
         // worth it for a replacement that is about to take over.
@@ -128,6 +136,7 @@ impl<'a> GroupView<'a> {
         }
         let is_ready = match stage {
             Stage::Canary => false,
+            Stage::Beside if cause == RolloutReason::Hang => self.is_available(new, cause) && !new.hangs(),
             Stage::Beside if !old.is_passing() && self.was_unhealthy_at_start(old, cause) => new.healthy,
             Stage::Beside => self.is_available(new, cause),
             Stage::Held | Stage::TakingOver => new.state == AllocState::Prepared,
@@ -182,7 +191,8 @@ impl<'a> GroupView<'a> {
             alloc.passing_since.is_some_and(|since| since.plus(policy.min_healthy_time) <= self.now);
         let is_delayed =
             (alloc.is_held() && alloc.state == AllocState::Prepared) || alloc.awaits_resumption();
-        if has_passed || is_delayed || self.is_paused(cause) {
+        let hangs_too = cause == RolloutReason::Hang && alloc.hangs();
+        if (has_passed && !hangs_too) || is_delayed || self.is_paused(cause) {
             return;
         }
         let deadline = alloc.awaited_since.max(self.deployment.resumed_at).plus(policy.healthy_deadline);
@@ -223,7 +233,8 @@ impl<'a> GroupView<'a> {
             let awaits_new = self.awaits_new();
             for old in occupants {
                 let order = self.order_for(old);
-                let is_limited = old.is_passing() || cause == RolloutReason::Drain;
+                let is_limited =
+                    old.is_passing() || matches!(cause, RolloutReason::Drain | RolloutReason::Hang);
                 let is_swap = cause != RolloutReason::Deployment && order == Order::StartFirst;
                 let is_allowed = if is_limited {
                     (if is_swap { replacing } else { busy }) < self.max_parallel(cause)
@@ -284,6 +295,7 @@ impl<'a> GroupView<'a> {
             () if may_deploy && needs(RolloutReason::Deployment) => RolloutReason::Deployment,
             () if needs(RolloutReason::Template) => RolloutReason::Template,
             () if needs(RolloutReason::Rebalance) => RolloutReason::Rebalance,
+            () if needs(RolloutReason::Hang) => RolloutReason::Hang,
             () => return None,
         };
         self.can_replace(old).then_some(cause)
@@ -310,9 +322,10 @@ impl<'a> GroupView<'a> {
         }
         let version = match cause {
             RolloutReason::Deployment => Some(self.record.current()),
-            RolloutReason::Drain | RolloutReason::Template | RolloutReason::Rebalance => {
-                self.record.slot_version(self.name, old.index)
-            }
+            RolloutReason::Drain
+            | RolloutReason::Template
+            | RolloutReason::Rebalance
+            | RolloutReason::Hang => self.record.slot_version(self.name, old.index),
         };
         let is_taken =
             diff.place.iter().rev().take_while(|it| it.replaces.is_some()).any(|it| it.index == old.index);
@@ -333,6 +346,9 @@ impl<'a> GroupView<'a> {
             replaces: Some(Replace { old: old.id, replacement, may_stop_first }),
             ..SlotRequest::new(old.index)
         };
+        if cause == RolloutReason::Hang {
+            return self.request_beside(old, slot, requests);
+        }
         let is_deployed = self.deployment.groups.contains_key(self.name) && !self.deployment.is_successful();
         let must_check = is_deployed && self.leaving.is_empty();
         let fit = if must_check { self.replacement_fit(cache, &slot) } else { Fit::Now };
@@ -347,6 +363,20 @@ impl<'a> GroupView<'a> {
             }
         }
         false
+    }
+
+    /// Requests the replacement of an occupant that hangs, if there is room for both. The occupant may yet recover.
+    fn request_beside(&self, old: &Alloc, slot: SlotRequest, requests: &mut Requests<'_>) -> bool {
+        let replaces = slot.replaces.map(|replace| Replace { may_stop_first: false, ..replace });
+        let slot = SlotRequest { avoid: Some(old.node), replaces, ..slot };
+
+        let fits = self.replacement_fit(requests.cache, &slot) == Fit::Now;
+        if fits {
+            requests.diff.place.push(slot);
+        } else {
+            requests.diff.wake_by(self.now.plus(HANG_RETRY));
+        }
+        fits
     }
 
     /// Returns the number of busy slots, and the number of replacements for `cause` that are in progress.
@@ -432,6 +462,11 @@ impl<'a> GroupView<'a> {
         let update = self.group.update;
         match cause {
             RolloutReason::Drain | RolloutReason::Rebalance => self.group.migrate,
+            RolloutReason::Hang => Migrate {
+                min_healthy_time: HANG_PROBATION,
+                healthy_deadline: update.healthy_deadline.saturating_add(HANG_PROBATION),
+                ..self.group.migrate
+            },
             RolloutReason::Deployment | RolloutReason::Template => Migrate {
                 max_parallel: update.max_parallel,
                 min_healthy_time: update.min_healthy_time,

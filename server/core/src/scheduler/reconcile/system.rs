@@ -57,7 +57,7 @@ impl GroupView<'_> {
     /// deployment has succeeded, because the new constraints may be a mistake. Returns their number.
     fn stop_unsuitable(&mut self, system_group: &SystemGroup<'_>, diff: &mut GroupDiff) -> usize {
         let is_spared = |alloc: &Alloc| self.deployment.keeps_fallback() && !self.is_current(alloc);
-        let unsuitable = self.active.iter().filter(|alloc| !system_group.matches(alloc.node));
+        let unsuitable = self.active.iter().filter(|alloc| !system_group.keeps(alloc));
         let (spared, unsuitable): (Vec<&Alloc>, Vec<&Alloc>) = unsuitable.partition(|alloc| is_spared(alloc));
         let ids = |allocs: &[&Alloc]| allocs.iter().map(|alloc| alloc.id).collect::<BTreeSet<AllocId>>();
         self.stop_all(&ids(&unsuitable), StopReason::NodeUnsuitable, diff);

@@ -127,3 +127,20 @@ fn on_return_chooses_the_copy_that_survives() {
         world.check();
     }
 }
+
+#[test]
+fn original_wins_against_a_replacement_that_is_still_starting() {
+    for spec in [job("web", 1), batch("web", 1), Job { colocate: true, ..job("web", 1) }] {
+        let is_service = !spec.is_batch();
+        let (mut world, original, status) = start(spec, OnLoss::KeepReplacement);
+        lose_first_node(&mut world);
+        assert_eq!(world.live("web").len(), 2);
+        let entry = crate::catalog::copy_entry(&world.state, world.alloc(original));
+        assert_eq!(entry.is_some_and(|it| it.is_eligible), is_service, "it keeps its traffic");
+
+        world.register(0, vec![(CLUSTER_EPOCH, status)]);
+        world.check();
+        world.settle_healthy();
+        assert_eq!(world.live("web"), [original]);
+    }
+}

@@ -137,7 +137,7 @@ impl State {
             Kind::Restore { .. } => ("snapshot restore", String::new()),
             Kind::Recover { survivor, .. } => ("raft recover", survivor.clone()),
             Kind::EstablishLeadership { .. } | Kind::StepClock { .. } | Kind::Tick | Kind::AdvanceSchedules(_) | Kind::PutMonitored { .. }
-            | Kind::RecordJobHealth(_) | Kind::ApplyPlan(_) | Kind::RegisterNode { .. } | Kind::NodeLiveness(_)
+            | Kind::Watchdog(_) | Kind::RecordJobHealth(_) | Kind::ApplyPlan(_) | Kind::RegisterNode { .. } | Kind::NodeLiveness(_)
             | Kind::ReportDuplicate { .. } | Kind::AllocStatus { .. } | Kind::PutHealth { .. } | Kind::Gc(_)
             | Kind::PutSettings(_) | Kind::PauseRescheduling(_) | Kind::RaiseClusterVersion(_)
             | Kind::PutDataKey { .. } | Kind::RestoreChunk { .. } | Kind::Audit(_) => return None,

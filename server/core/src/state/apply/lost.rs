@@ -1,8 +1,9 @@
 //! Applies a group's `disconnect` policy: decides which copy survives when a lost node returns, and keeps an
 //! interrupted batch allocation from running again.
 
+use proto::ids::NodeId;
 use proto::model::{
-    AllocState, AllocStatus, CheckStatus, Desired, EventKind, OnLoss, Reason, StopReason, TaskPhase,
+    AllocState, AllocStatus, CheckStatus, Desired, EventKind, JobType, OnLoss, Reason, StopReason, TaskPhase,
     TaskStatus,
 };
 
@@ -93,28 +94,106 @@ impl State {
         self.record(changes, EventDraft::warning(EventKind::AllocDuplicate, subject_of(original), text));
     }
 
-    /// Returns the replacement that has to give the slot back under `on_return: keep_original`. A replacement
-    /// is never stopped for an original that is failing, outdated or about to be moved.
+    /// Returns the replacement that has to give the slot back: one that does not serve yet, or any under
+    /// `on_return: keep_original`. A replacement is never stopped for an original that is failing.
     fn displaced_by(&self, original: &Alloc, status: &AllocStatus) -> Option<&Alloc> {
         let record = self.jobs.get(&original.job)?;
         let (current, group, index) = (record.current(), &*original.group, original.index);
         let replacement = self.occupant(record, group, index)?;
-        let is_unfenced_and_current = |alloc: &Alloc| {
-            alloc.is_occupant()
-                && alloc.desired == Desired::Run
-                && alloc.fence.is_none()
-                && current.has_spec_of(alloc)
-        };
-        let is_kept = current.job.groups.get(group)?.on_loss == OnLoss::KeepOriginal
-            && !current.deployment.keeps_fallback()
-            && [original, replacement].into_iter().all(is_unfenced_and_current)
-            && record.replacement_of(group, index).is_none()
+        let spec = record.spec(group)?;
+
+        let is_unfenced =
+            |alloc: &Alloc| alloc.is_occupant() && alloc.desired == Desired::Run && alloc.fence.is_none();
+        let may_return = [original, replacement].into_iter().all(is_unfenced)
             && !record.has_moved_from(original)
             && record.bound_node(group, index).is_none_or(|node| node == original.node)
-            && !self.nodes.is_draining(original.node)
+            && is_in_working_order(original, status);
+
+        let is_preferred = spec.on_loss == OnLoss::KeepOriginal
             && status.state == AllocState::Running
-            && status.tasks.iter().all(|task| is_working(original, task));
-        is_kept.then_some(replacement)
+            && !current.deployment.keeps_fallback()
+            && [original, replacement].into_iter().all(|alloc| current.has_spec_of(alloc))
+            && record.replacement_of(group, index).is_none()
+            && !self.nodes.is_draining(original.node);
+
+        let is_ahead = match spec.kind {
+            JobType::Service => status.state == AllocState::Running && !replacement.is_passing(),
+            JobType::Batch => original.run.is_none() && original.id < replacement.id,
+            JobType::System | JobType::SysBatch => false,
+        };
+        // The replacement may have written to a shared volume already.
+        let is_same_work = original.spec_version == replacement.spec_version && record.is_stateless(original);
+
+        (may_return && (is_preferred || (is_ahead && is_same_work))).then_some(replacement)
+    }
+
+    /// Gives a returning node its colocated jobs back, if they work there and do not yet work on their new node.
+    pub(super) fn reclaim_colocated(
+        &mut self,
+        node: NodeId,
+        reported: &[&AllocStatus],
+        changes: &mut Changes,
+    ) {
+        for key in self.colocated_jobs.clone() {
+            let Some(record) = self.jobs.get(&key).filter(|it| self.works_only_on(it, node, reported)) else {
+                continue;
+            };
+
+            for id in self.colocated_allocs(record).map(|alloc| alloc.id).collect::<Vec<_>>() {
+                self.set_role(id, Role::Leaving);
+                self.mark_stopping(id, StopReason::OriginalReturned, changes);
+                self.give_up(id, changes);
+            }
+            if let Some(record) = self.jobs.get_mut(&key) {
+                record.node = Some(node);
+            }
+        }
+    }
+
+    fn works_only_on(&self, record: &JobRecord, node: NodeId, reported: &[&AllocStatus]) -> bool {
+        let current = record.current();
+        let has_moved = record.node.is_some_and(|other| other != node);
+        if !has_moved || record.lost.is_empty() || record.stopped || current.deployment.keeps_fallback() {
+            return false;
+        }
+
+        let is_service =
+            |alloc: &Alloc| record.spec_of(alloc).is_some_and(|spec| spec.kind == JobType::Service);
+        // A migration step must not be interrupted.
+        let may_stop = |alloc: &Alloc| is_service(alloc) && record.is_stateless(alloc);
+        let works = |alloc: &&Alloc| {
+            let status =
+                reported.iter().find(|status| status.id == alloc.id && status.state == AllocState::Running);
+            alloc.node == node
+                && alloc.is_occupant()
+                && alloc.desired == Desired::Run
+                && current.has_spec_of(alloc)
+                && may_stop(alloc)
+                && status.is_some_and(|status| is_in_working_order(alloc, status))
+        };
+
+        let services = current.job.groups.values().filter(|spec| spec.kind == JobType::Service);
+        let wanted: usize = services.map(|spec| spec.count as usize).sum();
+        self.live_allocs(record).filter(works).count() >= wanted
+            && self.colocated_allocs(record).filter(|alloc| alloc.is_passing()).count() < wanted
+            && self.colocated_allocs(record).all(may_stop)
+            && record.data_nodes().is_empty()
+    }
+
+    /// Returns whether a lost allocation keeps its traffic, in case that only its contact with the servers has ended.
+    pub(crate) fn stands_in(&self, lost: &Alloc) -> bool {
+        let Some(record) = self.jobs.get(&lost.job).filter(|record| !record.stopped) else { return false };
+        let (group, index) = (&*lost.group, lost.index);
+        if !record.has_slot(group, index) || record.lost_of(group, index) != Some(lost.id) {
+            return false;
+        }
+
+        // An old copy must not get traffic again whenever its successor restarts.
+        let is_starting = |new: &Alloc| {
+            !new.is_passing() && new.awaited_since == new.created_at && new.previous == Some(lost.id)
+        };
+        let awaits_successor = self.occupant(record, group, index).is_none_or(is_starting);
+        !self.is_replaced(lost) || (awaits_successor && record.is_stateless(lost))
     }
 
     /// Returns whether a lost allocation would be stopped if its node returned now.
@@ -197,6 +276,12 @@ pub(super) fn is_interrupted(before: &Alloc, alloc: &Alloc) -> bool {
         }
         _ => true,
     }
+}
+
+fn is_in_working_order(before: &Alloc, status: &AllocStatus) -> bool {
+    matches!(status.state, AllocState::Running | AllocState::Complete)
+        && !status.tasks.is_empty()
+        && status.tasks.iter().all(|task| is_working(before, task))
 }
 
 /// Returns whether a reported task runs and passes its checks, or has no reason to run. A restarted agent has

@@ -37,6 +37,7 @@ mod statuses;
 mod tokens;
 mod unknown;
 mod versions;
+mod watchdog;
 
 pub use external_services::MAX_MONITORED_PER_NODE;
 pub use members::MAX_REVOKED_MEMBERS;
@@ -141,10 +142,9 @@ impl State {
             Kind::ChangeDeployment { key, version, action } => {
                 self.change_deployment(&key, version, action, &actor, changes)?
             }
-            Kind::PutMonitored { node, generation, resources } => {
-                self.put_monitored(node, generation, resources, changes)
-            }
+            Kind::PutMonitored { node, generation, resources } => self.put_monitored(node, generation, resources, changes),
             Kind::RecordJobHealth(jobs) => self.record_job_health(jobs),
+            Kind::Watchdog(steps) => self.apply_watchdog_steps(steps, changes),
             Kind::ChangeAlerts(change) => self.change_alerts(*change, &actor, changes)?,
             Kind::RebindVolume { key, group, index, to } => self.rebind_volumes(&key, (group.as_deref(), index), to, &actor, changes)?,
             Kind::TransferVolumes { key, id, step } => self.step_transfer(&key, id, *step, changes)?,

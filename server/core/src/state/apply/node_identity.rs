@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{
-    Eligibility, EventKind, MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, OnLoss, Reason,
-    Subject,
+    BlockedStarts, Eligibility, EventKind, MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity,
+    OnLoss, Reason, Subject,
 };
 use proto::time::Timestamp;
 
 use super::{ApplyResult, fail_on};
 use crate::state::admission::{DUPLICATE_AGENT, REPLACED_BY};
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, JobRecord, NodeRecord, Outcome, Rejection, State};
+use crate::state::{Alloc, Changes, JobRecord, NO_PROGRESS, NodeRecord, Outcome, Rejection, State};
 
 impl State {
     /// Raises or clears the condition that reports a duplicate agent.
@@ -39,6 +39,7 @@ impl State {
             let (since, state) = (before.map_or(self.now, |before| before.since), MonitoredState::Down);
             MonitoredResource {
                 allocs,
+                blocks: (name == NO_PROGRESS).then_some(BlockedStarts::All),
                 ..MonitoredResource::new(MonitoredKind::Agent, name.to_owned(), state, message, since)
             }
         });

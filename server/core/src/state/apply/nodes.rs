@@ -40,6 +40,8 @@ impl State {
         self.take_over_name(id, &name, changes);
         self.end_name_takeover(id);
         inherited.iter().for_each(|alloc| self.acquire_resources(*alloc));
+        let of_this_epoch = reported.iter().filter(|(epoch, ..)| self.cluster_epoch == Some(*epoch));
+        self.reclaim_colocated(id, &of_this_epoch.map(|(_, status, _)| status).collect::<Vec<_>>(), changes);
         let (mut known_ids, mut unknown_ids) = (inherited.clone(), Vec::new());
         for (cluster_epoch, status, resources) in reported {
             if inherited.contains(&status.id) {

@@ -253,6 +253,7 @@ impl State {
             passing_since: None,
             awaited_since: now,
             first_crash_at: None,
+            observation: None,
             holds_resources: true,
             resources,
             ports: footprint.ports.clone(),
@@ -393,6 +394,7 @@ pub(super) const fn stop_reason_text(reason: StopReason) -> &'static str {
         StopReason::Abandoned => "it failed or is no longer needed as a replacement",
         StopReason::TemplateChanged => "its rendered templates changed",
         StopReason::Restored => "a newer allocation from before the restore may still be running",
+        StopReason::Unresponsive => "it does not answer, and its replacement does",
         StopReason::Rebalanced => "a rebalance moves it to another node",
         StopReason::VolumeTransfer => "its volumes are being moved, exported or restored",
     }

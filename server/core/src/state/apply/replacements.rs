@@ -102,7 +102,9 @@ impl State {
         let cause = alloc.replacement().map_or(RolloutReason::Deployment, |replacement| replacement.cause);
         let deadline = match cause {
             RolloutReason::Drain | RolloutReason::Rebalance => spec.migrate.healthy_deadline,
-            RolloutReason::Deployment | RolloutReason::Template => spec.update.healthy_deadline,
+            RolloutReason::Deployment | RolloutReason::Template | RolloutReason::Hang => {
+                spec.update.healthy_deadline
+            }
         };
         let checks = alloc.tasks.iter().filter_map(|task| task.health.as_ref());
         let check = checks.filter(|check| !check.is_passing()).map(|check| check.message.clone());

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use proto::encoding::millis;
 use proto::ids::{JobVersion, Revision};
+use proto::ingress::CopyState;
 use proto::model::{Condition, Group, Job, OnCrash, Update};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -294,7 +295,8 @@ impl State {
     /// failed while the cluster had no leader.
     #[must_use]
     pub fn available_at(&self, alloc: &Alloc, min_healthy_time: Duration) -> Option<Timestamp> {
-        let since = alloc.passing_since.filter(|_| alloc.healthy)?;
+        let since =
+            alloc.passing_since.filter(|_| alloc.healthy && !alloc.is_seen_as(CopyState::Suspected))?;
         let registered = self.nodes.get(&alloc.node)?.registered;
         let is_recent = self.leader_epoch.is_some_and(|leader| registered.0 >= leader.epoch.0);
         is_recent.then(|| since.plus(min_healthy_time))

@@ -7,6 +7,7 @@
 
 mod database;
 pub(super) mod parts;
+mod reserve;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -15,6 +16,7 @@ use std::ops::Range;
 use ::sled::{Batch, Db, Tree};
 use bytes::Bytes;
 
+use self::reserve::Reserve;
 use super::format::LockedDir;
 use super::{Error, LogStore, State, Usage, check_append, check_truncate};
 use crate::raft::storage::durable;
@@ -40,6 +42,7 @@ pub(super) struct Store {
     db: Db,
     /// A second descriptor of the database file: sled gives no access to its own.
     file: File,
+    reserve: Reserve,
     meta: Tree,
     /// The trees by number, which is an entry's index divided by `SLED_TREE_ENTRIES`.
     trees: BTreeMap<u64, Tree>,
@@ -55,12 +58,14 @@ impl Store {
     /// Opens the database and checks every entry.
     pub(super) fn open(locked_dir: LockedDir) -> Result<Self, Error> {
         let dir = locked_dir.data.clone();
+        Reserve::release(&dir);
         let (db, file) = database::open(&dir)?;
         let meta = db.open_tree(META).map_err(|error| database::convert_error("open", &dir, error))?;
         let mut store = Store {
             locked_dir,
             db,
             file,
+            reserve: Reserve::new(&dir),
             meta,
             trees: BTreeMap::new(),
             state: State::default(),
@@ -365,6 +370,7 @@ impl LogStore for Store {
     fn sync(&mut self) -> Result<(), Error> {
         self.guarded(|store| {
             store.db.flush().map_err(store.failed_to("sync"))?;
+            store.reserve.renew();
             let path = store.locked_dir.data.join("db");
             store.file.sync_data().map_err(Error::io("sync", &path))?;
             store.sync_blobs().map_err(Error::io("sync", &store.locked_dir.data.join("blobs")))

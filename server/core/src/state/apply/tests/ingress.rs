@@ -102,7 +102,7 @@ fn failures_back_off_and_raise_alerts_long_before_the_expiry() {
     let mut world = with_certificate();
     let alert_in = |world: &World, days: u64| {
         let now = world.state.now.plus(Duration::from_millis(days * DAY));
-        match crate::alerts::routes::findings(&world.state, &<_>::default(), |_| None, now).pop()? {
+        match crate::alerts::routes::findings(&world.state, |_| None, now).pop()? {
             (_, SubjectStatus::Firing(condition)) => Some(condition.alert.kind),
             _ => None,
         }

@@ -15,6 +15,10 @@ fn lost_alloc_is_replaced_and_stopped_when_node_returns() {
     let second = *world.live("web").iter().find(|id| **id != first).expect("replaced");
     assert_ne!(world.alloc(second).node, on);
     assert_eq!(world.alloc(second).replacements, 0, "a lost node does not use an attempt");
+    world.report_on(
+        world.alloc(second).node,
+        status(second, 1, AllocState::Running, TaskPhase::Running, None),
+    );
     world.check();
 
     let at = world.index_of(on);

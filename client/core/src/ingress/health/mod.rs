@@ -1,0 +1,377 @@
+//! Decides from the requests of a route which of its copies serve clients. See `docs/design/health.md`.
+//!
+//! A visitor's failed request only makes a copy a suspect. A fault is confirmed by the ingress's own requests, the *probes*,
+//! or by the failures of several clients.
+
+mod pages;
+#[cfg(test)]
+mod tests;
+mod visitors;
+
+use core::net::IpAddr;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::catalog::{CopyEntry, CopyFault};
+use proto::ids::AllocId;
+use proto::ingress::{CopyState, Verdict};
+use proto::time::BootTime;
+
+use self::pages::{ENOUGH_ANSWERS, Pages, Slowest, Urls};
+use self::visitors::{Tally, Visitors};
+
+/// A request without an answer for this long makes its copy a suspect.
+pub const SUSPECT_AFTER: Duration = Duration::from_secs(1);
+/// A copy whose probe takes this long gets no requests, unless it answers others.
+const LATE_AFTER: Duration = Duration::from_secs(2);
+/// The least time after which a probe has failed.
+const MIN_TIME_LIMIT: Duration = Duration::from_secs(10);
+/// A client that gives up sooner may only have left the page.
+const MIN_ABANDONED: Duration = Duration::from_secs(5);
+
+/// A failed probe adds this to a copy's score, and a good one subtracts 1. The score therefore grows if more than a fifth
+/// of the probes fail (a CUSUM test), and the probes end when it is 0.
+const FAILURE_SCORE: u32 = 4;
+const FAILING_SCORE: u32 = 20;
+const MAX_SCORE: u32 = 30;
+/// The score after a server error, so that one lucky probe does not clear the copy.
+const SUSPECT_SCORE: u32 = 5;
+/// The pause after a copy was cleared. It bounds the probes that a visitor can cause.
+const CLEARED_TIME: Duration = Duration::from_secs(2);
+const PROBE_PAUSE: Duration = Duration::from_millis(50);
+const FAILING_PROBE_PAUSE: Duration = Duration::from_millis(500);
+
+/// How long a copy that has failed several clients gets no requests, as with `base_ejection_time` in Envoy.
+const EJECTION_TIME: Duration = Duration::from_secs(30);
+/// How long a success proves that a copy serves.
+const PROOF_TIME: Duration = Duration::from_secs(3);
+/// For this long after a fault, a new copy is probed even if no visitor comes.
+const FAULT_MEMORY: Duration = Duration::from_secs(600);
+
+/// A visitor's request.
+#[derive(Clone, Copy, Debug)]
+pub struct Visit<'a> {
+    pub client: IpAddr,
+    /// The path and the query.
+    pub url: &'a str,
+    /// Whether it is a GET without a query. No other request is ever repeated as a probe.
+    pub is_page: bool,
+    /// `None` while the request waits for a copy.
+    pub copy: Option<AllocId>,
+}
+
+/// A request that the ingress sends to one copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Probe {
+    pub path: String,
+    pub time_limit: Duration,
+    /// Whether the page had never answered, so that the time limit was a guess.
+    is_guess: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProbeResult {
+    /// The status was below 500.
+    Answered(Duration),
+    Failed(CopyState, String),
+    /// The copy gets no requests anyway.
+    NotReady,
+}
+
+#[derive(Debug)]
+pub struct RouteHealth {
+    pages: Pages,
+    slowest: Slowest,
+    working_urls: Urls,
+    answers: u32,
+    suspicions: u32,
+    last_fault: Option<BootTime>,
+    copies: BTreeMap<AllocId, CopyHealth>,
+}
+
+#[derive(Debug, Default)]
+struct CopyHealth {
+    /// The fault that the servers have recorded.
+    listed: Option<CopyFault>,
+    score: u32,
+    is_probed: bool,
+    prefers_popular: bool,
+    has_failed_last_visit: bool,
+    cleared_at: Option<BootTime>,
+    /// When the running probe is late.
+    late_at: Option<BootTime>,
+    probes: Tally,
+    /// The fault that the probes have confirmed.
+    fault: Option<(CopyState, String)>,
+    visitors: Visitors,
+    answered_at: Option<BootTime>,
+}
+
+impl CopyHealth {
+    fn is_late(&self, now: BootTime) -> bool {
+        self.late_at.is_some_and(|at| at <= now)
+            && self.answered_at.is_none_or(|at| now.since(at) >= LATE_AFTER)
+    }
+
+    fn suspect(&mut self, score: u32) {
+        if self.score == 0 {
+            self.score = score;
+        }
+    }
+
+    fn verdict(&self, route: &str, now: BootTime) -> Option<Verdict> {
+        let failed_percent = self.probes.percent().max(self.visitors.failed_percent);
+        if let Some((state, message)) = self.fault.clone() {
+            return Some(Verdict { state, failed_percent, message });
+        }
+        if let Some((tally, _)) = self.visitors.failure {
+            let message =
+                format!("{} of {} recent requests to {route} have failed", tally.failed, tally.total);
+            return Some(Verdict { state: CopyState::Errors, failed_percent: tally.percent(), message });
+        }
+        if self.is_late(now) {
+            return Some(Verdict { failed_percent: 100, ..CopyState::Suspected.into() });
+        }
+        if failed_percent > 0 {
+            return Some(Verdict { failed_percent, ..CopyState::Suspected.into() });
+        }
+
+        let is_proven = self.answered_at.is_some_and(|at| now.since(at) < PROOF_TIME);
+        (is_proven && self.listed == Some(CopyFault::Requests)).then(|| CopyState::Serving.into())
+    }
+}
+
+impl RouteHealth {
+    /// `root` is the path of the route.
+    #[must_use]
+    pub fn new(root: String) -> Self {
+        let (slowest, working_urls, copies) = Default::default();
+        Self {
+            pages: Pages::new(root),
+            slowest,
+            working_urls,
+            answers: 0,
+            suspicions: 0,
+            last_fault: None,
+            copies,
+        }
+    }
+
+    /// Follows the catalog. Call it when that changes, and about once a second.
+    pub fn set_copies(&mut self, listed: &BTreeMap<AllocId, CopyEntry>, now: BootTime) {
+        self.copies.retain(|id, _| listed.get(id).is_some_and(|entry| entry.is_eligible));
+        let follows_fault = self.last_fault.is_some_and(|at| now.since(at) < FAULT_MEMORY);
+
+        for (id, entry) in listed.iter().filter(|(_, entry)| entry.is_eligible) {
+            let copy = self.copies.entry(*id).or_default();
+            copy.listed = entry.fault;
+            if entry.fault == Some(CopyFault::Requests) || (follows_fault && copy.answered_at.is_none()) {
+                copy.suspect(SUSPECT_SCORE);
+            }
+        }
+    }
+
+    /// Records the end of a request. `status` is `None` if the client has given up. Returns whether the request
+    /// has failed.
+    pub fn record(
+        &mut self,
+        visit: Visit<'_>,
+        status: Option<u16>,
+        latency: Duration,
+        now: BootTime,
+    ) -> bool {
+        let has_failed = match status {
+            Some(status) if status < 500 => {
+                self.record_answer(visit, status, latency, now);
+                false
+            }
+            Some(_) => {
+                self.raise_suspicion(visit, SUSPECT_SCORE);
+                true
+            }
+            None => {
+                self.suspect(visit);
+                // A long poll ends in the same way.
+                let is_overdue =
+                    self.slowest.limit().is_some_and(|limit| latency >= limit.max(MIN_ABANDONED));
+                if !is_overdue || !self.working_urls.contains(visit.url) {
+                    return false;
+                }
+                true
+            }
+        };
+
+        // The failures of a confirmed fault would outlast it in the sample.
+        if let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id)).filter(|it| it.fault.is_none())
+        {
+            // Neither a probe nor another client can confirm that a route's only client has lost a URL.
+            let is_trusted = !visit.is_page
+                && self.pages.clients.is_only(visit.client)
+                && self.working_urls.contains(visit.url);
+            copy.visitors.record(visit, has_failed, is_trusted, now);
+        }
+        has_failed
+    }
+
+    fn record_answer(&mut self, visit: Visit<'_>, status: u16, latency: Duration, now: BootTime) {
+        let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id)) else { return };
+        let is_typical = copy.fault.is_none();
+        copy.answered_at = Some(now);
+        copy.has_failed_last_visit = false;
+
+        self.answers = self.answers.saturating_add(1);
+        if self.answers == ENOUGH_ANSWERS {
+            // Finds out, before any fault, whether the route's own path works.
+            copy.suspect(1);
+        }
+        if is_typical {
+            self.slowest.record(latency, now);
+        }
+
+        if status < 400 {
+            self.working_urls.add(visit.url);
+            self.pages.clients.add(visit.client);
+        }
+        if !visit.is_page {
+            return;
+        }
+
+        if status < 400 {
+            self.pages.vote(visit.url, visit.client);
+        }
+        if let Some(page) = self.pages.get_mut(visit.url).filter(|page| is_typical || !page.has_worked()) {
+            page.slowest.record(latency, now);
+        }
+    }
+
+    /// Records that a request has waited for [`SUSPECT_AFTER`].
+    pub fn suspect(&mut self, visit: Visit<'_>) {
+        self.raise_suspicion(visit, 1);
+    }
+
+    fn raise_suspicion(&mut self, visit: Visit<'_>, score: u32) {
+        self.suspicions = self.suspicions.saturating_add(1);
+        let is_popular = visit.is_page && self.pages.is_popular(visit.url);
+
+        for (_, copy) in self.copies.iter_mut().filter(|(id, _)| visit.copy.is_none_or(|copy| copy == **id)) {
+            copy.prefers_popular |= is_popular;
+            copy.has_failed_last_visit = true;
+            copy.suspect(score);
+        }
+    }
+
+    /// Returns the suspects whose probes must begin. Call [`Self::next_probe`] for each until it returns `None`.
+    pub fn take_suspects(&mut self, now: BootTime) -> Vec<AllocId> {
+        let mut suspects = Vec::new();
+        for (id, copy) in &mut self.copies {
+            let has_rested = copy.cleared_at.is_none_or(|at| now.since(at) >= CLEARED_TIME);
+            if copy.score > 0 && !copy.is_probed && has_rested {
+                copy.is_probed = true;
+                suspects.push(*id);
+            }
+        }
+        suspects
+    }
+
+    /// Returns whether a failed probe is a fault of the copy, and not of the page.
+    fn is_significant(&self, copy: &CopyHealth, probe: &Probe) -> bool {
+        let page = self.pages.choose(copy.prefers_popular);
+        if !page.has_worked() {
+            // The page may be broken by design. It says something only if nothing else works either.
+            return self.answers < ENOUGH_ANSWERS && self.suspicions > 2 * (self.answers + 1);
+        }
+
+        let was_too_short = probe.is_guess && page.slowest.limit() > Some(probe.time_limit);
+        !was_too_short && (page.answers_probes || copy.has_failed_last_visit)
+    }
+
+    /// Begins a probe, unless the copy is no longer a suspect. `timeout` is that of the route.
+    pub fn next_probe(&mut self, id: AllocId, timeout: Duration, now: BootTime) -> Option<Probe> {
+        let copy = self.copies.get_mut(&id).filter(|copy| copy.is_probed)?;
+        let page = self.pages.choose(copy.prefers_popular);
+        let limit = page.slowest.limit();
+
+        let may_be_significant = page.has_worked() || self.answers < ENOUGH_ANSWERS;
+        copy.late_at = may_be_significant.then(|| now.plus(limit.unwrap_or_default().max(LATE_AFTER)));
+        // An unknown page may be a long poll, but the alert must come before a minute has passed.
+        let time_limit = limit.map_or(timeout / 3 * 2, |limit| limit.max(MIN_TIME_LIMIT).min(timeout));
+        Some(Probe { path: page.path.clone(), time_limit, is_guess: limit.is_none() })
+    }
+
+    /// Returns the pause before the next probe.
+    pub fn record_probe(
+        &mut self,
+        id: AllocId,
+        probe: &Probe,
+        result: ProbeResult,
+        now: BootTime,
+    ) -> Duration {
+        let is_significant = self.copies.get(&id).is_some_and(|copy| self.is_significant(copy, probe));
+        let Some(copy) = self.copies.get_mut(&id) else { return Duration::ZERO };
+        copy.late_at = None;
+
+        match result {
+            ProbeResult::Answered(latency) => {
+                if let Some(page) = self.pages.get_mut(&probe.path) {
+                    page.answers_probes = true;
+                    if copy.fault.is_none() || !page.has_worked() {
+                        page.slowest.record(latency, now);
+                    }
+                }
+                copy.probes.record(false);
+                copy.score = copy.score.saturating_sub(1);
+                copy.answered_at = Some(now);
+            }
+            ProbeResult::Failed(state, message) if is_significant || state == CopyState::Unreachable => {
+                copy.probes.record(true);
+                let is_error = state == CopyState::Errors;
+                copy.score = if is_error {
+                    MAX_SCORE.min(copy.score + FAILURE_SCORE)
+                } else {
+                    copy.score.max(SUSPECT_SCORE)
+                };
+                if !is_error || copy.score >= FAILING_SCORE {
+                    copy.fault = Some((state, message));
+                    copy.visitors = Visitors::default();
+                    self.last_fault = Some(now);
+                    return FAILING_PROBE_PAUSE;
+                }
+            }
+            ProbeResult::Failed(..) => copy.score = 0,
+            ProbeResult::NotReady => *copy = CopyHealth { listed: copy.listed, ..CopyHealth::default() },
+        }
+
+        if copy.score == 0 {
+            let CopyHealth { listed, visitors, answered_at, .. } = std::mem::take(copy);
+            *copy =
+                CopyHealth { listed, visitors, answered_at, cleared_at: Some(now), ..CopyHealth::default() };
+        }
+        PROBE_PAUSE
+    }
+
+    /// Returns whether a request that its client gives up now was failed by the route.
+    #[must_use]
+    pub fn is_unresponsive(&self, copy: Option<AllocId>, now: BootTime) -> bool {
+        copy.is_none_or(|id| {
+            self.copies.get(&id).is_some_and(|copy| copy.fault.is_some() || copy.is_late(now))
+        })
+    }
+
+    /// Returns the copies that get requests only if there is no other.
+    #[must_use]
+    pub fn ejected(&self, now: BootTime) -> Vec<AllocId> {
+        let is_ejected = |copy: &CopyHealth| {
+            copy.fault.is_some()
+                || copy.listed == Some(CopyFault::Checks)
+                || copy.is_late(now)
+                || copy.visitors.failure.is_some_and(|(_, at)| now.since(at) < EJECTION_TIME)
+        };
+        self.copies.iter().filter(|(_, copy)| is_ejected(copy)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the verdicts for the leader. Call it about once a second. `route` is the name of the route.
+    pub fn evaluate(&mut self, route: &str, now: BootTime) -> Vec<(AllocId, Verdict)> {
+        self.copies.values_mut().for_each(|copy| copy.visitors.evaluate(now));
+        self.copies.iter().filter_map(|(id, copy)| Some((*id, copy.verdict(route, now)?))).collect()
+    }
+}

@@ -1,0 +1,190 @@
+use proto::ids::NodeId;
+
+use super::*;
+
+const COPY: AllocId = AllocId(1);
+const FAST: Duration = Duration::from_millis(5);
+
+/// Returns the status for a path and the number of a request, or `None` if the request hangs.
+type App = fn(&str, u32) -> Option<u16>;
+
+struct Site {
+    health: RouteHealth,
+    now: BootTime,
+    requests: u32,
+    probes: u32,
+    is_probing: bool,
+    /// Set if the probes get other answers than the visitors.
+    for_probes: Option<App>,
+    /// A probe that hangs, and its end.
+    pending: Option<(Probe, BootTime)>,
+}
+
+impl Site {
+    fn new(fault: Option<CopyFault>) -> Self {
+        let mut health = RouteHealth::new("/".into());
+        let entry = CopyEntry { node: NodeId(1), slot: 0, is_eligible: true, fault, services: Vec::new() };
+        health.set_copies(&[(COPY, entry)].into(), BootTime(0));
+        Self {
+            health,
+            now: BootTime(0),
+            requests: 0,
+            probes: 0,
+            is_probing: false,
+            for_probes: None,
+            pending: None,
+        }
+    }
+
+    /// Each client requests its path ten times a second. Returns the state after each second.
+    fn run(&mut self, seconds: u32, clients: &[&str], app: App) -> Vec<Option<CopyState>> {
+        let second = |_| {
+            self.is_probing |= !self.health.take_suspects(self.now).is_empty();
+            (0..10).for_each(|_| self.step(clients, app));
+            self.health.evaluate("shop", self.now).pop().map(|(_, verdict)| verdict.state)
+        };
+        (0..seconds).map(second).collect()
+    }
+
+    fn step(&mut self, clients: &[&str], app: App) {
+        self.now = self.now.plus(Duration::from_millis(100));
+        self.requests += 1;
+        for (path, number) in clients.iter().zip(1..) {
+            let status = app(path, self.requests);
+            let client = [10, 0, 0, number].into();
+            let visit = Visit { client, url: path, is_page: !path.contains('?'), copy: Some(COPY) };
+            self.health.record(visit, status, if status.is_some() { FAST } else { MIN_TIME_LIMIT }, self.now);
+        }
+
+        if let Some((probe, _)) = self.pending.take_if(|(_, end)| *end <= self.now) {
+            self.health.record_probe(
+                COPY,
+                &probe,
+                ProbeResult::Failed(CopyState::Unanswered, String::new()),
+                self.now,
+            );
+        }
+        if !self.is_probing || self.pending.is_some() {
+            return;
+        }
+        let Some(probe) = self.health.next_probe(COPY, Duration::from_secs(60), self.now) else {
+            self.is_probing = false;
+            return;
+        };
+        self.probes += 1;
+        let result = match self.for_probes.unwrap_or(app)(&probe.path, self.probes) {
+            Some(..500) => ProbeResult::Answered(FAST),
+            Some(_) => ProbeResult::Failed(CopyState::Errors, String::new()),
+            None => {
+                self.pending = Some((probe.clone(), self.now.plus(probe.time_limit)));
+                return;
+            }
+        };
+        self.health.record_probe(COPY, &probe, result, self.now);
+    }
+}
+
+const WORKS: App = |path, _| match path {
+    "/broken" => Some(500),
+    "/poll" => None,
+    _ => Some(200),
+};
+
+#[test]
+fn hanging_copy_is_ejected_and_stays_failing_without_visitors() {
+    let mut site = Site::new(None);
+    site.run(5, &["/"], WORKS);
+
+    site.run(4, &["/"], |_, _| None);
+    assert_eq!(site.health.ejected(site.now), [COPY]);
+    assert!(site.run(600, &[], |_, _| None)[9..].iter().all(|it| *it == Some(CopyState::Unanswered)));
+
+    site.run(12, &[], WORKS);
+    assert_eq!(site.health.ejected(site.now), []);
+}
+
+#[test]
+fn site_that_has_never_answered_fails_within_a_minute() {
+    assert_eq!(Site::new(None).run(45, &["/"], |_, _| None).pop(), Some(Some(CopyState::Unanswered)));
+}
+
+#[test]
+fn forty_percent_of_errors_are_a_fault_and_five_percent_are_not() {
+    for path in ["/", "/orders"] {
+        let mut site = Site::new(None);
+        site.run(5, &[path], WORKS);
+        let rare = site.run(60, &[path], |_, number| Some(if number % 20 == 0 { 500 } else { 200 }));
+        assert!(!rare.into_iter().flatten().any(CopyState::is_failure));
+
+        let frequent = site.run(60, &[path], |_, number| Some(if number % 5 < 2 { 500 } else { 200 }));
+        assert!(frequent[6..].iter().all(|it| *it == Some(CopyState::Errors)), "{frequent:?}");
+    }
+}
+
+#[test]
+fn one_visitor_causes_no_verdict_and_few_probes() {
+    for clients in [&["/broken"][..], &["/poll"], &["/broken", "/poll", "/"]] {
+        let mut site = Site::new(None);
+        assert_eq!(site.run(600, clients, WORKS).into_iter().flatten().next(), None, "{clients:?}");
+        assert!(site.probes < 3 * 600, "{}", site.probes);
+    }
+}
+
+#[test]
+fn root_that_has_never_worked_is_one_broken_url() {
+    let app: App = |path, _| Some(if path == "/" { 500 } else { 200 });
+    let mut site = Site::new(None);
+    site.run(5, &["/a", "/b"], app);
+    assert_eq!(site.run(60, &["/"], app).into_iter().flatten().next(), None);
+}
+
+#[test]
+fn failures_of_several_clients_end_only_with_their_successes() {
+    let (mut site, clients) = (Site::new(None), ["/broken"; 3]);
+    assert_eq!(site.run(7, &clients, WORKS).pop(), Some(Some(CopyState::Errors)));
+    assert_eq!(site.run(900, &[], WORKS).pop(), Some(Some(CopyState::Errors)));
+    assert_eq!(site.health.ejected(site.now), [], "the copy is tried again");
+
+    site.run(7, &clients, WORKS);
+    assert_eq!(site.run(60, &["/"; 3], WORKS).pop(), Some(Some(CopyState::Errors)), "`/` has never failed");
+    assert_eq!(site.run(7, &clients, |_, _| Some(200)).pop(), Some(None));
+}
+
+#[test]
+fn new_ingress_process_clears_a_fault_only_after_an_answer() {
+    let states = |app| Site::new(Some(CopyFault::Requests)).run(2, &[], app);
+    assert!(!states(|_, _| None).contains(&Some(CopyState::Serving)));
+    assert!(states(WORKS).contains(&Some(CopyState::Serving)));
+}
+
+#[test]
+fn page_that_needs_a_header_is_no_fault() {
+    for path in ["/", "/item"] {
+        let mut site = Site { for_probes: Some(|_, _| Some(500)), ..Site::new(None) };
+        assert_eq!(site.run(60, &[path], WORKS).into_iter().flatten().next(), None, "{path}");
+    }
+}
+
+#[test]
+fn one_of_several_visitors_cannot_choose_the_page() {
+    let mut site = Site::new(None);
+    site.run(10, &["/", "/broken"], |_, _| Some(200));
+    assert_eq!(site.run(60, &["/", "/broken"], WORKS).into_iter().flatten().next(), None);
+}
+
+#[test]
+fn canceled_long_polls_of_many_clients_are_no_fault() {
+    let clients = ["/", "/poll", "/poll", "/poll", "/poll"];
+    assert_eq!(Site::new(None).run(60, &clients, WORKS).into_iter().flatten().next(), None);
+}
+
+#[test]
+fn only_client_of_a_route_counts_for_a_url_that_has_worked() {
+    let app: App = |path, _| (path == "/").then_some(200);
+    let mut site = Site::new(None);
+    site.run(5, &["/api?x=1"], WORKS);
+
+    assert_eq!(site.run(20, &["/api?wait=1"], app).pop(), Some(None));
+    assert_eq!(site.run(7, &["/api?x=1"], app).pop(), Some(Some(CopyState::Errors)));
+    assert_eq!(site.run(20, &["/api?x=1"], WORKS).pop(), Some(None));
+}

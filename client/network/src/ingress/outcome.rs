@@ -1,0 +1,108 @@
+//! Records the end of a request in the traffic, the health of its copy and the access log, also if the client gives up.
+
+use std::net::IpAddr;
+
+use client_core::ingress::health::{SUSPECT_AFTER, Visit};
+use hyper::StatusCode;
+use hyper::http::uri::PathAndQuery;
+use proto::ids::AllocId;
+use proto::time::boottime;
+use tokio::time::Instant;
+
+use super::Ingress;
+use super::access_log::Entry;
+use super::routes::ActiveRoute;
+
+/// nginx's status for a request that its client has given up.
+const ABANDONED: u16 = 499;
+
+/// It is filled in as the request proceeds, and recorded when it is dropped.
+pub(super) struct Outcome<'r> {
+    ingress: &'r Ingress,
+    entry: Option<Entry>,
+    started: Instant,
+    pub(super) route: Option<&'r ActiveRoute>,
+    /// Set once the request has passed the rules of its route.
+    pub(super) visitor: Option<Visitor>,
+    /// The copy that has received the request, and when.
+    pub(super) copy: Option<(AllocId, Instant)>,
+    pub(super) status: Option<StatusCode>,
+    /// The reason why no copy has answered.
+    pub(super) error: Option<String>,
+}
+
+pub(super) struct Visitor {
+    pub(super) client: IpAddr,
+    pub(super) url: Option<PathAndQuery>,
+    /// See [`Visit::is_page`].
+    pub(super) is_page: bool,
+    /// An upload or a gRPC stream, which its client may end after any time.
+    pub(super) is_stream: bool,
+}
+
+impl<'r> Outcome<'r> {
+    pub(super) fn new(ingress: &'r Ingress, entry: Option<Entry>) -> Self {
+        Self {
+            ingress,
+            entry,
+            started: Instant::now(),
+            route: None,
+            visitor: None,
+            copy: None,
+            status: None,
+            error: None,
+        }
+    }
+
+    fn visit(&self) -> Option<Visit<'_>> {
+        let Visitor { client, url, is_page, .. } = self.visitor.as_ref()?;
+        let url = url.as_ref().map_or("/", PathAndQuery::as_str);
+        Some(Visit { client: *client, url, is_page: *is_page, copy: self.copy.map(|(id, _)| id) })
+    }
+
+    /// Has the copy probed, because the request is slow.
+    pub(super) fn suspect(&self) {
+        if let Some((route, visit)) = self.route.zip(self.visit()) {
+            route.health().suspect(visit);
+        }
+    }
+
+    /// Returns whether the client has given up because of the route.
+    fn record_health(&self, route: &ActiveRoute) -> bool {
+        let Some(visit) = self.visit() else { return false };
+        let (mut health, now) = (route.health(), boottime());
+        let latency = self.copy.map_or(self.started, |(_, at)| at).elapsed();
+
+        let mut has_failed = false;
+        match self.status {
+            // The body was incomplete, so this answer is not the copy's.
+            Some(StatusCode::BAD_REQUEST) if self.error.is_some() => {}
+            None if self.visitor.as_ref().is_some_and(|it| it.is_stream) => health.suspect(visit),
+            status => has_failed = health.record(visit, status.map(u16::from), latency, now),
+        }
+
+        let has_waited = visit.copy.is_some() || latency >= SUSPECT_AFTER;
+        self.status.is_none() && has_waited && (has_failed || health.is_unresponsive(visit.copy, now))
+    }
+}
+
+impl Drop for Outcome<'_> {
+    fn drop(&mut self) {
+        let (status, latency) = (self.status.map_or(ABANDONED, u16::from), self.started.elapsed());
+        let is_unanswered = self.route.is_some_and(|route| self.record_health(route));
+        if let Some(route) = self.route {
+            route.traffic().record((!is_unanswered).then_some(status), latency);
+        }
+
+        let Some(mut entry) = self.entry.take() else { return };
+        entry.alloc = self.copy.map(|(id, _)| id.to_string());
+        entry.copy =
+            self.route.zip(self.copy).and_then(|(route, (id, _))| self.ingress.describe_copy(route, id));
+        entry.error = match self.status {
+            Some(_) => self.error.take(),
+            None if is_unanswered => Some("the client gave up, because no response came".to_owned()),
+            None => Some("the client closed the connection".to_owned()),
+        };
+        self.ingress.access_log.write(entry, status, latency);
+    }
+}

@@ -1,0 +1,166 @@
+use proto::ids::JobKey;
+use proto::ingress::CopyState::{self, Errors, Reachable, Serving, Unanswered};
+use proto::ingress::Verdict;
+use proto::model::{Desired, Health, Job, NodeIdentity, Port, Route, StopReason};
+
+use super::*;
+use crate::alerts::conditions::node_lost;
+use crate::health::health_interval;
+use crate::state::{JobRecord, Kind, NO_PROGRESS};
+use crate::testing::{World, job, node_identity};
+
+fn site(version: u32) -> Job {
+    let mut site = job("web", 1);
+    for group in site.groups.values_mut() {
+        group.ports.insert("http".into(), Port::DYNAMIC);
+        group.routes.push(Route::new("shop.example.com"));
+        group.update.min_healthy_time = Duration::from_secs(10);
+        group.tasks.values_mut().for_each(|task| task.env = [("V".into(), version.to_string())].into());
+    }
+    site
+}
+
+struct Cluster {
+    world: World,
+    watchdog: Watchdog,
+}
+
+impl Cluster {
+    /// Runs the job on `n0`, with the ingress on `n2`.
+    fn start(site: Job) -> (Self, AllocId) {
+        let (mut world, mut identity) = (World::new(2), node_identity(2));
+        identity.attributes.insert(NodeIdentity::INGRESS_PORTS.into(), "80".into());
+        std::sync::Arc::make_mut(&mut world.state.ingress.settings).nodes.insert(identity.id);
+        world.apply(Kind::RegisterNode { identity, reported: Vec::new(), seen: None });
+        world.put(site);
+
+        let mut cluster = Self { world, watchdog: Watchdog::default() };
+        cluster.run(20, |_| None);
+        let id = cluster.world.live("web")[0];
+        (cluster, id)
+    }
+
+    fn watch(&mut self, state_of: impl Fn(AllocId) -> Option<CopyState>) {
+        let verdict = |id| Some((id, Verdict { failed_percent: 100, ..state_of(id)?.into() }));
+        let verdicts = self.world.live("web").into_iter().filter_map(verdict).collect();
+        let steps = self.watchdog.decide(&self.world.state, &verdicts, self.world.state.now);
+        self.world.apply(Kind::Watchdog(steps));
+        self.world.settle();
+        self.world.check();
+    }
+
+    /// All agents work, and report that their allocations pass.
+    fn run(&mut self, seconds: u32, state_of: impl Fn(AllocId) -> Option<CopyState>) {
+        for _ in 0..seconds / 2 {
+            self.world.settle_healthy();
+            self.watch(&state_of);
+        }
+    }
+
+    fn record(&self) -> &JobRecord {
+        self.world.state.jobs.get(&JobKey::new("default", "web")).expect("the job")
+    }
+
+    fn health(&self) -> Health {
+        health_interval(&self.world.state, self.record(), self.world.state.now).health
+    }
+}
+
+#[test]
+fn failing_requests_end_only_with_newer_evidence() {
+    let (mut cluster, _) = Cluster::start(site(1));
+    cluster.run(4, |_| Some(Errors));
+    assert_eq!(cluster.health(), Health::Healthy);
+
+    cluster.run(6, |_| Some(Errors));
+    cluster.watchdog = Watchdog::default();
+    cluster.run(600, |_| None);
+    assert_eq!(cluster.health(), Health::Failing);
+
+    cluster.run(2, |_| Some(Serving));
+    assert_eq!(cluster.health(), Health::Healthy);
+}
+
+#[test]
+fn hanging_copy_stops_only_after_its_replacement_has_worked() {
+    let (mut cluster, old) = Cluster::start(site(1));
+    cluster.run(40, |id| (id == old).then_some(Unanswered));
+    let new = cluster.world.live("web")[1];
+    assert!(
+        cluster.world.alloc(old).is_active()
+            && cluster.world.alloc(new).node != cluster.world.alloc(old).node
+    );
+
+    cluster.run(40, |id| (id == old).then_some(Unanswered));
+    assert_eq!(cluster.world.alloc(old).desired, Desired::Stop(StopReason::Unresponsive));
+    assert_eq!((cluster.world.live("web"), cluster.health()), (vec![new], Health::Healthy));
+}
+
+#[test]
+fn hanging_dependency_stops_no_original() {
+    let (mut cluster, old) = Cluster::start(site(1));
+    cluster.run(1200, |_| Some(Unanswered));
+    assert!(cluster.record().terminal.len() <= 3);
+
+    cluster.run(6, |_| Some(Serving));
+    assert_eq!(cluster.world.live("web"), [old]);
+}
+
+#[test]
+fn singleton_gets_no_second_copy() {
+    let mut site = site(1);
+    site.groups.values_mut().for_each(|group| group.singleton = true);
+    let (mut cluster, old) = Cluster::start(site);
+    cluster.run(120, |_| Some(Unanswered));
+    assert_eq!((cluster.world.live("web"), cluster.health()), (vec![old], Health::Failing));
+}
+
+#[test]
+fn new_version_is_rolled_back_only_if_the_old_one_is_better() {
+    for does_old_fail in [false, true] {
+        let (mut cluster, old) = Cluster::start(site(1));
+        cluster.world.put(site(2));
+        cluster.run(40, |id| (id != old || does_old_fail).then_some(Errors));
+
+        assert_eq!(cluster.record().failed_version.is_none(), does_old_fail);
+        assert_eq!(cluster.world.alloc(old).is_active(), !does_old_fail);
+    }
+}
+
+#[test]
+fn job_is_not_healthy_without_an_ingress() {
+    let (mut cluster, _) = Cluster::start(site(1));
+    cluster.world.lose(cluster.world.node(2));
+    cluster.run(40, |_| None);
+    assert_eq!(cluster.health(), Health::Unknown);
+}
+
+#[test]
+fn reachable_copy_on_a_lost_node_is_not_called_down() {
+    let (mut cluster, old) = Cluster::start(site(1));
+    let node = cluster.world.alloc(old).node;
+    cluster.world.lose(node);
+
+    for (seen, text) in [(Some(Reachable), "still serving"), (None, "still down")] {
+        cluster.watch(|id| seen.filter(|_| id == old));
+        let state = &cluster.world.state;
+        let condition = node_lost(state, state.nodes.get(&node).expect("the node")).expect("it is lost");
+        assert!(condition.alert.details[0].starts_with(text), "{condition:?}");
+    }
+}
+
+#[test]
+fn work_leaves_a_node_that_only_sends_heartbeats() {
+    let mut cluster = Cluster { world: World::new(2), watchdog: Watchdog::default() };
+    cluster.world.put(job("web", 1));
+    for _ in 0..25 {
+        cluster.world.advance(1000);
+        cluster.watch(|_| None);
+    }
+    let is_stalled = |world: &World| world.state.nodes.values().any(|it| it.condition(NO_PROGRESS).is_some());
+    assert!(is_stalled(&cluster.world));
+    assert_eq!(cluster.world.allocs_on(1), [("web.0".to_owned(), true)]);
+
+    cluster.run(4, |_| None);
+    assert!(!is_stalled(&cluster.world) && cluster.world.allocs_on(0).is_empty());
+}
