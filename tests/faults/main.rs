@@ -1,11 +1,13 @@
 //! Fault tests on the hosts of the `faults` library. [`scenarios`] tests servers and agents, [`names`] tests service names,
 //! [`routes`] tests the ingress, [`upgrade`] tests other releases, [`volumes`] tests moves and backups, and
+//! [`matrix`] judges faults by what clients see.
 //! [`soak`] runs a busy cluster for an hour.
 //!
 //! They need root; run them with `tests/run`.
 
 mod chaos;
 mod clients;
+mod matrix;
 mod measure;
 mod names;
 mod routes;
