@@ -64,8 +64,15 @@ fn orphan_is_stopped_from(new_dir: &str, damage: impl Fn(&Cluster)) {
     assert!(is_alive(bystander));
 }
 
+/// The executor outlives its agent, and may create a file during the deletion.
+fn delete(dir: &std::path::Path) {
+    until(DEFAULT_TIMEOUT, "the directory is deleted", || {
+        std::fs::remove_dir_all(dir).map_err(|error| error.to_string())
+    });
+}
+
 fn delete_data_dir(cluster: &Cluster) {
-    std::fs::remove_dir_all(cluster.agent_dir(0)).expect("writable");
+    delete(&cluster.agent_dir(0));
 }
 
 #[test]
@@ -108,7 +115,7 @@ fn data_directory_is_replaced_by_an_older_copy() {
 #[test]
 fn executor_files_are_deleted() {
     orphan_is_reported_and_stopped(|cluster| {
-        std::fs::remove_dir_all(cluster.agent_dir(0).join("executor")).expect("writable");
+        delete(&cluster.agent_dir(0).join("executor"));
         // With either of these files, the agent would reattach to the running executor instead.
         for file in ["executor.lock", "executor.sock"] {
             std::fs::remove_file(cluster.agent_dir(0).join(file)).expect("writable");
