@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
+use std::time::Duration;
 
 use proto::ids::random_u64;
 use proto::model::{DataContent, DataFlag, DataId, DataState};
@@ -22,7 +23,8 @@ pub const IGNORED: [&str; 2] = ["lost+found", STAGING];
 const PREFIXES: [&str; 2] = ["trusted.minijob.", "user.minijob."];
 const MARK: &str = "id";
 const FLAG: &str = "flag";
-const FLAGS: [(DataFlag, &str); 2] = [(DataFlag::Filled, "filled"), (DataFlag::Superseded, "superseded")];
+const FLAGS: [(DataFlag, &str); 3] =
+    [(DataFlag::Filled, "filled"), (DataFlag::Settled, "settled"), (DataFlag::Superseded, "superseded")];
 
 /// Returns whether an extended attribute belongs to one copy, so that no move or archive may carry it.
 #[must_use]
@@ -66,23 +68,30 @@ pub fn examine(path: &Path) -> io::Result<DataState> {
     Ok(state)
 }
 
-/// Returns whether a directory has several files and subdirectories, as that of a database has. A running task may
-/// empty a spool directory, but it does not empty such a one.
+/// Returns the flag for a directory that a task is using. The task may empty a spool directory, but not one with several
+/// files and subdirectories, as a database has. Old files are rare in a spool directory.
 ///
 /// # Errors
 /// Any I/O error.
-pub fn has_fixed_layout(path: &Path) -> io::Result<bool> {
+pub fn flag_in_use(path: &Path) -> io::Result<Option<DataFlag>> {
     const MIN_DIRECTORIES: usize = 2;
     const MIN_FILES: usize = 5;
+    const MIN_AGE: Duration = Duration::from_secs(3600);
     const MAX_ENTRIES: usize = 1000;
 
     let dir = open(path)?;
-    let entries = fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?.take(MAX_ENTRIES);
-    let kinds: Vec<fs::FileType> = entries.flatten().filter_map(|entry| entry.file_type().ok()).collect();
+    let entries = fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?.take(MAX_ENTRIES).flatten();
+    let entries = entries.filter(|entry| IGNORED.iter().all(|name| entry.file_name() != *name));
+    let entries: Vec<fs::Metadata> = entries.filter_map(|entry| entry.metadata().ok()).collect();
 
-    let directories = kinds.iter().filter(|kind| kind.is_dir()).count();
-    let files = kinds.iter().filter(|kind| kind.is_file()).count();
-    Ok(directories >= MIN_DIRECTORIES && files >= MIN_FILES)
+    let directories = entries.iter().filter(|entry| entry.is_dir()).count();
+    let files = entries.iter().filter(|entry| entry.is_file()).count();
+    if directories >= MIN_DIRECTORIES && files >= MIN_FILES {
+        return Ok(Some(DataFlag::Filled));
+    }
+
+    let mut times = entries.iter().flat_map(|entry| [entry.created(), entry.modified()]).flatten();
+    Ok(times.any(|time| time.elapsed().is_ok_and(|age| age >= MIN_AGE)).then_some(DataFlag::Settled))
 }
 
 /// Gives a directory a mark unless it has one, and sets its flag. Changes nothing where that is not supported.
@@ -93,7 +102,7 @@ pub fn has_fixed_layout(path: &Path) -> io::Result<bool> {
 pub fn mark(path: &Path, mut flag: Option<DataFlag>) -> io::Result<DataState> {
     let found = examine(path)?;
     if found.content == DataContent::Empty && flag == Some(DataFlag::Filled) {
-        flag = found.flag;
+        flag = found.flag.filter(|flag| *flag != DataFlag::Settled);
     }
     let is_directory = matches!(found.content, DataContent::Empty | DataContent::Files);
     let is_current = found.id.mark.is_some() && found.flag == flag;

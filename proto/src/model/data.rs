@@ -47,6 +47,8 @@ pub enum DataFlag {
     Filled,
     /// The data was moved to another node. Servers that were restored from a snapshot may not know that.
     Superseded,
+    /// The volume has old files, and is in use. Its task may delete them all, but that is reported.
+    Settled,
 }
 
 /// The reason why a volume does not hold the expected data. The text follows the name of the volume.

@@ -35,6 +35,10 @@ fn pruned_docker_volume_is_not_replaced_with_an_empty_one() {
     ok(cluster, "volume accept db");
     assert_eq!(ok(cluster, "exec db -- cat /data/rows"), "row\n");
 
+    let typo = cluster.user().submit(&db.replace("data:", "typo:"));
+    assert!(typo.code != 0 && typo.stderr.contains("would start without it on db_typo"), "{typo:?}");
+
+    ok(cluster, "stop db");
     let renamed = cluster.user().submit(&db.replace("data:", "typo:"));
     assert!(format!("{renamed:?}").contains("no longer uses its data in db_data on n0"), "{renamed:?}");
     assert!(ok(cluster, "volume list").contains("db_data"));
@@ -89,6 +93,20 @@ fn spool_may_become_empty_while_its_task_runs_but_a_database_may_not() {
 }
 
 #[test]
+fn loss_of_old_files_under_a_running_task_is_reported() {
+    let cluster = &start(1, |_| {});
+    let script = "cd /mnt; touch -d yesterday dump; while test -e dump; do sleep 0.1; done; exit 1";
+    cluster.deploy(&[job("cache", script, "path: /srv/cache, create: true", "")]);
+
+    cluster.on_disk(
+        0,
+        "timeout 60 sh -c 'until getfattr -d -m flag cache | grep -q settled; do sleep 0.1; done'",
+    );
+    cluster.on_disk(0, "rm cache/dump");
+    cluster.wait_output(&["alert", "list", "--json"], &["/srv/cache was emptied while its task ran"]);
+}
+
+#[test]
 fn directory_that_two_nodes_share_is_never_taken_for_a_copy() {
     let cluster = &start(2, |cluster| {
         let shared = cluster.disk(0);
@@ -126,7 +144,11 @@ fn first_placement_goes_to_existing_data_and_a_superseded_copy_is_killed() {
     cluster.net.set_connected(2, false);
     cluster.wait_output(&["why", "wiki"], &["which is down"]);
     let other = cluster.user().submit(&unpinned.replace("wiki", "other"));
-    assert!(format!("{other:?}").contains("cannot look for existing volumes on n2"), "{other:?}");
+    assert!(other.code != 0 && other.stderr.contains("existing volumes of job `other` on n2"), "{other:?}");
+    let elsewhere = format!("{}\nconstraints: ['node.name != \"n2\"']", unpinned.replace("wiki", "other"));
+    cluster.deploy(&[elsewhere]);
+    ok(cluster, "stop --wait other");
+
     ok(cluster, "volume release wiki");
     cluster.wait_settled_elsewhere("wiki", &[0], 1);
 

@@ -9,15 +9,15 @@ use proto::model::{DataFlag, DataIds, JobType, Volume, VolumeSource};
 use super::alloc::{Alloc, Message};
 use super::view::View;
 use crate::node::problems::Problem;
-use crate::runner::tasks::data::{self, Marking};
+use crate::runner::tasks::data::{self, Marked, Marking};
 use crate::runner::tasks::perform::{self, attempt_id};
 
 /// How long the report of a start or an exit waits for the marks. A slow disk or Docker must not hold up the actor.
 const MARK_WAIT: Duration = Duration::from_secs(1);
 
-/// The first and the last interval at which the volumes are marked again, while a new database creates its files.
+/// The first and the longest interval at which the volumes are marked again. A new database creates its files early.
 const FIRST_MARK_DELAY: Duration = Duration::from_secs(1);
-const LAST_MARK_DELAY: Duration = Duration::from_secs(512);
+const MAX_MARK_DELAY: Duration = Duration::from_secs(256);
 
 impl Alloc {
     /// Marks the volumes of running tasks, and schedules the next time.
@@ -25,17 +25,15 @@ impl Alloc {
         // A later start has its own schedule.
         if attempts == self.attempts() && self.record.tasks.values().any(|task| task.pid != 0) {
             self.mark_data(false).await;
-            self.schedule_marks(delay * 2);
+            self.schedule_marks(MAX_MARK_DELAY.min(delay * 2));
             self.apply_events(Vec::new()).await;
         }
     }
 
     fn schedule_marks(&self, delay: Duration) {
-        if delay <= LAST_MARK_DELAY {
-            let inbox = self.sender.clone();
-            let message = Message::MarkAgain { attempts: self.attempts(), delay };
-            self.in_background(tokio::time::sleep(delay).then(async move |()| inbox.send(message).await));
-        }
+        let inbox = self.sender.clone();
+        let message = Message::MarkAgain { attempts: self.attempts(), delay };
+        self.in_background(tokio::time::sleep(delay).then(async move |()| inbox.send(message).await));
     }
 
     fn attempts(&self) -> u32 {
@@ -62,7 +60,15 @@ impl Alloc {
             for marking in markings {
                 let name = marking.volume.source.name().to_owned();
                 match data::mark(&tasks, &spec, marking).await {
-                    Ok(id) => ids.extend(id.map(|id| (name, id))),
+                    Ok(Marked { id, was_emptied }) => {
+                        if was_emptied {
+                            let message = format!(
+                                "volume {name} was emptied while its task ran; restore a backup unless that was intended"
+                            );
+                            conditions.raise("volume data", Problem::one_time(message));
+                        }
+                        ids.extend(id.map(|id| (name, id)));
+                    }
                     // Only the flag is outdated, and the next start verifies the volume.
                     Err(_) if spec.data.contains_key(&name) => {}
                     Err(error) => {

@@ -19,6 +19,14 @@ pub struct Marking {
     pub is_in_use: bool,
 }
 
+/// The result of a [`Marking`].
+#[derive(Default)]
+pub struct Marked {
+    pub id: Option<DataId>,
+    /// Whether the volume has lost all its files under a task, and no refused start reports that yet.
+    pub was_emptied: bool,
+}
+
 /// Where the data of a volume is on this node. All methods block on the disk.
 pub struct Location {
     source: VolumeSource,
@@ -115,11 +123,11 @@ pub async fn verify(context: &Context, spec: &Spec, task: &str) -> Result<(), Ex
     Ok(())
 }
 
-/// Marks a volume of an allocation, and returns its identity. Data that has replaced the allocation's stays as it is.
+/// Marks a volume of an allocation. Data that has replaced the allocation's stays as it is.
 ///
 /// # Errors
 /// If Docker or the disk fails.
-pub async fn mark(context: &Context, spec: &Spec, marking: Marking) -> io::Result<Option<DataId>> {
+pub async fn mark(context: &Context, spec: &Spec, marking: Marking) -> io::Result<Marked> {
     let Marking { volume, flag, is_in_use } = marking;
     let expected = spec.data.get(volume.source.name()).copied();
     let is_own = move |found: DataState| {
@@ -127,13 +135,20 @@ pub async fn mark(context: &Context, spec: &Spec, marking: Marking) -> io::Resul
     };
 
     let mark = move |location: &Location| {
-        let Some(found) = location.examine()?.filter(|found| is_own(*found)) else { return Ok(None) };
+        let Some(found) = location.examine()?.filter(|found| is_own(*found)) else {
+            return Ok(Marked::default());
+        };
 
-        let has_fixed_layout =
-            || location.path().is_some_and(|path| data_mark::has_fixed_layout(&path).unwrap_or(false));
-        let may_become_empty = is_in_use && found.has_data() && !has_fixed_layout();
-        let flag = if may_become_empty { None } else { flag };
-        Ok(location.mark(flag)?.map(|marked| marked.id))
+        let had_files =
+            found.flag == Some(DataFlag::Settled) || (is_in_use && found.flag == Some(DataFlag::Filled));
+        let was_emptied = had_files && found.content == DataContent::Empty;
+
+        let flag = if flag.is_some() && is_in_use && found.has_data() {
+            location.path().and_then(|path| data_mark::flag_in_use(&path).ok()?)
+        } else {
+            flag
+        };
+        Ok(Marked { id: location.mark(flag)?.map(|marked| marked.id), was_emptied })
     };
     with_location(context, spec, &volume, mark).await
 }

@@ -8,7 +8,7 @@ use proto::model::{Group, Job, Volume};
 
 use super::filter::cache::FeasibilityCache;
 use super::filter::constraints::Constraints;
-use crate::state::volumes::{Slot, Unbound};
+use crate::state::volumes::{BoundVolume, Slot, Unbound};
 use crate::state::{JobRecord, State, list_some};
 
 const NODES_NAMED: usize = 5;
@@ -36,7 +36,12 @@ impl<'a> DataSearch<'a> {
                 continue;
             }
             let rules = Constraints::new(state, &job.key.namespace, spec, std::iter::empty(), cache);
-            let nodes = state.nodes.iter().map(|(id, _)| *id).filter(|node| rules.allows(state, *node));
+            let nodes = state
+                .nodes
+                .iter()
+                .filter(|(_, node)| !node.is_replaced())
+                .map(|(id, _)| *id)
+                .filter(|node| rules.allows(state, *node));
             let places = nodes.flat_map(|node| spec.data_volumes().map(move |volume| (node, volume)));
             candidates.insert(name.as_str(), places.collect());
         }
@@ -49,10 +54,7 @@ impl<'a> DataSearch<'a> {
         let mut requests = BTreeMap::<NodeId, Vec<Volume>>::new();
         for (group, places) in &self.candidates {
             for (id, volume) in places {
-                let node = self.state.nodes.get(id);
-                if node.is_some_and(|node| {
-                    node.is_up() && node.start_blocker(&self.job.groups[*group]).is_none()
-                }) {
+                if self.can_answer(*id, group) {
                     requests.entry(*id).or_default().push((*volume).clone());
                 }
             }
@@ -60,38 +62,79 @@ impl<'a> DataSearch<'a> {
         requests
     }
 
-    /// Describes the data that the job may start without.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.omitted_nodes());
-        let Some(record) = self.state.jobs.get(&self.job.key) else { return warnings };
-
+    /// Returns the volumes with data that the job's current version uses, and the submitted one does not.
+    fn dropped_volumes(&self) -> Vec<BoundVolume> {
+        let Some(record) = self.state.jobs.get(&self.job.key) else { return Vec::new() };
         let earlier = record.dropped_volumes(&record.current().job);
-        for dropped in record.dropped_volumes(self.job).iter().filter(|dropped| !earlier.contains(dropped)) {
-            warnings.push(format!("the job no longer uses its data in {} on {}, and a new volume starts empty; `minijob revert {}` returns to that data",
-  dropped.volume.source.name(), self.state.node_name(dropped.node), self.job.key));
-        }
-        warnings
+
+        let mut dropped = record.dropped_volumes(self.job);
+        dropped.retain(|volume| !earlier.contains(volume));
+        dropped
     }
 
-    /// Names the nodes that [`Self::requests`] omits. A refusal would block every new job for as long as a host is down.
-    fn omitted_nodes(&self) -> Option<String> {
-        let requests = self.requests();
-        let omitted = self.candidates.values().flatten().filter(|(node, _)| !requests.contains_key(node));
-        let names: BTreeSet<String> = omitted.map(|(node, _)| self.state.node_name(*node)).collect();
-        let first = names.first()?.clone();
-        Some(format!(
-            "cannot look for existing volumes on {}; if the data is there, stop the job, and run \
-             `minijob volume move {} {first} --no-copy` when that node works again",
-            list_some(&Vec::from_iter(names), NODES_NAMED),
+    /// Returns each dropped volume of a running job, with the volumes that its group gets instead. A typo in a name
+    /// has that effect.
+    #[must_use]
+    pub fn exchanged_volumes(&self) -> Vec<(BoundVolume, Vec<Volume>)> {
+        let Some(record) = self.state.jobs.get(&self.job.key).filter(|record| !record.stopped) else {
+            return Vec::new();
+        };
+
+        let with_successors = |dropped: BoundVolume| {
+            let group = &dropped.slot.0;
+            let (before, after) = (record.spec(group)?, self.job.groups.get(group)?);
+            let is_new = |new: &&Volume| before.data_volumes().all(|old| !old.source.overlaps(&new.source));
+
+            let added: Vec<Volume> = after.data_volumes().filter(is_new).cloned().collect();
+            (!added.is_empty()).then_some((dropped, added))
+        };
+        self.dropped_volumes().into_iter().filter_map(with_successors).collect()
+    }
+
+    /// Describes the data that the job leaves behind.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let describe = |dropped: BoundVolume| {
+            format!(
+                "the job no longer uses its data in {} on {}; `minijob revert {}` returns to that data",
+                dropped.volume.source.name(),
+                self.state.node_name(dropped.node),
+                self.job.key
+            )
+        };
+        self.dropped_volumes().into_iter().map(describe).collect()
+    }
+
+    /// Fails if a node that [`Self::requests`] omits could have the data of a group, or newer data than the other nodes.
+    fn check_omitted_nodes(&self, group: &str) -> Result<(), Error> {
+        let nodes: BTreeSet<NodeId> = self.candidates[group].iter().map(|(node, _)| *node).collect();
+        let has_choice = nodes.len() > 1;
+        let Some(omitted) = nodes.into_iter().find(|node| has_choice && !self.can_answer(*node, group))
+        else {
+            return Ok(());
+        };
+
+        let name = self.state.node_name(omitted);
+        let message = format!(
+            "cannot look for existing volumes of job `{}` on {name}, which is down or cannot start it",
             self.job.key
-        ))
+        );
+        Err(Error::refused(message).hint(format!(
+            "if the data is not there, choose a node with `--node NAME`, or add the constraint `node.name != \"{name}\"`"
+        )))
+    }
+
+    fn can_answer(&self, node: NodeId, group: &str) -> bool {
+        self.state
+            .nodes
+            .get(&node)
+            .is_some_and(|node| node.is_up() && node.start_blocker(&self.job.groups[group]).is_none())
     }
 
     /// Returns the bindings for the new slots. `answers` says for each examined volume whether it has files.
     ///
     /// # Errors
-    /// `refused` if more nodes have data than there are slots.
+    /// `refused` if more nodes have data than there are slots, or if a node that may have data cannot answer.
     pub fn bindings(&self, answers: &BTreeMap<(String, NodeId), bool>) -> Result<Vec<(Slot, NodeId)>, Error> {
         let has_free_data = |(node, volume): &&(NodeId, &Volume)| {
             let name = volume.source.name();
@@ -116,6 +159,9 @@ impl<'a> DataSearch<'a> {
 
             let mut places = self.purged_slots(group, &found);
             places.retain(|index, _| *index < slots);
+            if places.len() < slots as usize {
+                self.check_omitted_nodes(group)?;
+            }
 
             let shares_nodes = self.job.colocate || !spec.needs_node_per_slot();
             let free_slots: Vec<u32> = (0..slots).filter(|index| !places.contains_key(index)).collect();

@@ -269,10 +269,17 @@ async fn accept(call: Call<'_>, key: &JobKey, node: NodeId, volumes: &[Volume]) 
 /// Returns the nodes on which the volumes of a job's new slots already exist.
 ///
 /// # Errors
-/// `refused` if the user must choose between nodes, or if a node that may have the data does not answer.
+/// `refused` if the user must choose between nodes, if a node that may have the data does not answer, or if a running
+/// slot would exchange its data for an empty volume.
 pub(super) async fn find_existing(call: Call<'_>, job: &Job) -> Result<Vec<(Slot, NodeId)>, Error> {
     let state = call.cluster.snapshot();
     let search = DataSearch::new(&state, job);
+    if call.cluster.leader_epoch().is_some() {
+        for (old, new) in search.exchanged_volumes() {
+            check_exchange(call, &job.key, &old, &new).await?;
+        }
+    }
+
     let requests = search.requests();
     // A single node leaves no choice, and a follower that serves a stale plan reaches no agent.
     if requests.is_empty() || state.nodes.len() == 1 || call.cluster.leader_epoch().is_none() {
@@ -293,4 +300,33 @@ pub(super) async fn find_existing(call: Call<'_>, job: &Job) -> Result<Vec<(Slot
         }
     }
     search.bindings(&answers)
+}
+
+/// Fails unless the old volume is empty, or one of the new ones has data.
+async fn check_exchange(
+    call: Call<'_>,
+    key: &JobKey,
+    old: &BoundVolume,
+    new: &[Volume],
+) -> Result<(), Error> {
+    let agents = transfers::agents(call.context, call.caller, &key.namespace)?;
+    let before = agents.examine(old.node, from_ref(&old.volume)).await;
+    let after = agents.examine(old.node, new).await;
+
+    let is_old_empty = before.is_ok_and(|all| all.iter().all(|(_, found)| !found.has_data()));
+    let has_new_data = after.is_ok_and(|all| all.iter().any(|(_, found)| found.has_data()));
+    if is_old_empty || has_new_data {
+        return Ok(());
+    }
+
+    let names = Vec::from_iter(new.iter().map(|volume| volume.source.name())).join(", ");
+    let message = format!(
+        "{} has its data in {} on {}, and would start without it on {names}",
+        alloc_name(&key.name, &old.slot.0, old.slot.1),
+        old.volume.source.name(),
+        agents.name(old.node)
+    );
+    let hint =
+        format!("correct the volume's name; to start without that data, run `minijob stop {key}` first");
+    Err(Error::refused(message).hint(hint))
 }
