@@ -37,6 +37,7 @@ pub async fn servers(
         lag: None,
         version: Some(version()),
         free_disk: cluster.free_disk(),
+        snapshot_failure: cluster.snapshot_failure(),
         data_dir: membership.map(|it| it.data_dir().display().to_string()),
         certificate_expires_at: membership.and_then(|it| it.local_info().certificate_expires_at),
         clock_offset_ms: Some(0),
@@ -99,6 +100,7 @@ fn view(
         }),
         free_disk: peer_info.and_then(|info| info.free_disk),
         data_dir: peer_info.and_then(|info| info.data_dir.clone()),
+        snapshot_failure: peer_info.and_then(|info| info.snapshot_failure.clone()),
         certificate_expires_at: peer_info.and_then(|info| info.certificate_expires_at),
         clock_offset_ms: peer_info.map(|info| info.wall.offset_from(info.wall.clamp(asked_at, answered_at))),
     }

@@ -91,6 +91,7 @@ mod tests {
             version: None,
             free_disk: None,
             data_dir: None,
+            snapshot_failure: None,
             certificate_expires_at: None,
             clock_offset_ms: None,
         };

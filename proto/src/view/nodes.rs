@@ -196,6 +196,9 @@ pub struct ServerView {
     /// The directory on that disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<String>,
+    /// Why the server cannot write its scheduled snapshots, if it has had none for two intervals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_failure: Option<String>,
     /// When the server's certificate expires, or its `tls_cert` if that is earlier. Both are normally renewed
     /// long before. Absent if unknown or if the server has no certificate.
     pub certificate_expires_at: Option<Timestamp>,

@@ -19,7 +19,6 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{ConfigCache, Notifier, cluster_epoch, no_channel_warning, server_checks};
-use crate::backup::scheduled::ScheduledBackups;
 use crate::fsm::EventBatch;
 
 /// Jobs that are evaluated before the loop yields.
@@ -38,15 +37,10 @@ const PAUSE_FACTOR: u32 = 20;
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs until it is canceled, or until the events have ended and the final state is evaluated.
-pub(super) async fn run(
-    alerting: Notifier,
-    servers: watch::Receiver<Vec<Finding>>,
-    snapshots: Option<ScheduledBackups>,
-) {
+pub(super) async fn run(alerting: Notifier, servers: watch::Receiver<Vec<Finding>>) {
     let mut evaluator = Evaluator {
         alerting,
         servers,
-        snapshots,
         config: ConfigCache::default(),
         observed: Observed::default(),
         due: BTreeSet::new(),
@@ -76,7 +70,6 @@ fn all_jobs(state: &State) -> BTreeSet<JobKey> {
 struct Evaluator {
     alerting: Notifier,
     servers: watch::Receiver<Vec<Finding>>,
-    snapshots: Option<ScheduledBackups>,
     config: ConfigCache,
     observed: Observed,
     /// Jobs to evaluate in the next pass.
@@ -174,8 +167,6 @@ impl Evaluator {
     /// Evaluates all subjects other than jobs. There are few of them, so this runs on every pass.
     fn cluster_checks(&mut self, state: &State, now: Timestamp) {
         let mut found = self.servers.borrow().clone();
-        let snapshots = server_checks::snapshot_overdue(&self.alerting.name, self.snapshots.as_ref(), now);
-        found.extend(snapshots.map(Finding::from));
         found.extend(server_checks::upload_failing(state, now).map(Finding::from));
         self.observed.server_nodes = self.alerting.store.server_nodes(state);
         self.observed.update_cluster(state, found, now);

@@ -25,7 +25,6 @@ use tokio::task::JoinSet;
 
 use crate::alerts::secrets::Secrets;
 use crate::alerts::store::Store;
-use crate::backup::scheduled::ScheduledBackups;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
 use crate::secrets::SecretStore;
@@ -61,18 +60,17 @@ impl Alerting {
     }
 
     /// Evaluates the subjects other than jobs, clocks and the quorum once, and notifies nobody.
-    pub(crate) async fn cluster_findings(&self, snapshots: Option<&ScheduledBackups>) -> Vec<Finding> {
+    pub(crate) async fn cluster_findings(&self) -> Vec<Finding> {
         let servers = crate::status::servers(&self.cluster, self.membership.as_ref(), &self.name, "").await;
         let now = self.cluster.now();
         let mut found = evaluate_cluster(&self.cluster.snapshot(), now);
         found.extend(servers.items.iter().flat_map(|server| server_checks::check_server(server, now)));
         found.extend(route_checks::check(self));
-        found.extend(server_checks::snapshot_overdue(&self.name, snapshots, now).map(Finding::from));
         found
     }
 
     fn notifier(&self) -> Notifier {
-        Notifier::new(Store::Cluster(self.cluster.clone(), self.secret_store.clone()), &self.name)
+        Notifier::new(Store::Cluster(self.cluster.clone(), self.secret_store.clone()))
     }
 }
 
@@ -80,14 +78,13 @@ impl Alerting {
 #[derive(Clone)]
 struct Notifier {
     store: Store,
-    name: Arc<str>,
     /// Incremented whenever notifications are queued, to wake the outbox.
     queued: channel::Sender<u64>,
 }
 
 impl Notifier {
-    fn new(store: Store, name: &str) -> Self {
-        Self { store, name: name.into(), queued: channel::Sender::new(0) }
+    fn new(store: Store) -> Self {
+        Self { store, queued: channel::Sender::new(0) }
     }
 
     /// Spawns the loops that contact the receivers.
@@ -103,11 +100,11 @@ impl Notifier {
 }
 
 /// Spawns the alerting loops that run on the leader.
-pub(crate) fn spawn(loops: &mut JoinSet<()>, alerting: &Alerting, snapshots: Option<&ScheduledBackups>) {
+pub(crate) fn spawn(loops: &mut JoinSet<()>, alerting: &Alerting) {
     let servers = channel::Sender::new(server_checks::initial_findings(&alerting.cluster.snapshot()));
     let notifier = alerting.notifier();
     notifier.spawn_senders(loops);
-    loops.spawn(evaluator::run(notifier, servers.subscribe(), snapshots.cloned()));
+    loops.spawn(evaluator::run(notifier, servers.subscribe()));
     loops.spawn(server_checks::run(alerting.clone(), servers));
 }
 

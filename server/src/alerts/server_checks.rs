@@ -1,12 +1,11 @@
 //! The alert conditions of servers: quorum at risk, low disk space, expiring certificates, clock skew and overdue backups.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pki::ca::EXPIRY_WARNING_THRESHOLD;
 use proto::model::AlertKind;
 use proto::time::Timestamp;
-use proto::units::{show_duration, show_size};
+use proto::units::show_size;
 use proto::view::ServerView;
 use server_core::alerts::REBOOT_GRACE;
 use server_core::alerts::conditions::{Condition, Finding, SubjectStatus, new_alert};
@@ -17,7 +16,6 @@ use tokio::sync::watch;
 
 use super::Alerting;
 use super::clock_checks::ClockChecks;
-use crate::backup::scheduled::ScheduledBackups;
 use crate::status;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,6 +33,7 @@ pub(super) fn initial_findings(state: &State) -> Vec<Finding> {
                 | AlertKind::CertificateExpiring
                 | AlertKind::CertificateFailing
                 | AlertKind::ClockSkew
+                | AlertKind::SnapshotOverdue
         )
     };
     let open = state.alerts.open.values().filter(|alert| is_of_server(alert.kind));
@@ -99,8 +98,9 @@ fn planned_until(state: &State, server: &ServerView, now: Timestamp) -> Option<T
 pub(super) fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> {
     let name = &server.name;
     let (disk, certificate) = (format!("disk {name}"), format!("certificate {name}"));
+    let snapshots = format!("snapshots {name}");
     if !server.reachable {
-        return vec![(disk, SubjectStatus::Unknown), (certificate, SubjectStatus::Unknown)];
+        return [disk, certificate, snapshots].map(|subject| (subject, SubjectStatus::Unknown)).into();
     }
     let full = server.free_disk.filter(|free| *free < FREE_DISK_BYTES * 2).map(|free| {
         let level = if free < FREE_DISK_BYTES { "full" } else { "nearly full" };
@@ -117,7 +117,15 @@ pub(super) fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> 
         let level = if expires_at <= now { "expired" } else { "" };
         Condition::with_causes(new_alert(AlertKind::CertificateExpiring, certificate, now, summary), [level])
     });
-    full.into_iter().chain(expiring).map(Finding::from).collect()
+    let overdue = server.snapshot_failure.as_ref().map(|failure| {
+        Condition::from(new_alert(
+            AlertKind::SnapshotOverdue,
+            snapshots,
+            now,
+            format!("server {name} {failure}"),
+        ))
+    });
+    full.into_iter().chain(expiring).chain(overdue).map(Finding::from).collect()
 }
 
 /// Returns a condition if the leader cannot upload snapshots to the bucket.
@@ -127,25 +135,6 @@ pub(super) fn upload_failing(state: &server_core::state::State, now: Timestamp) 
     let mut alert = new_alert(AlertKind::SnapshotOverdue, "bucket".to_owned(), now, summary);
     "minijob operator snapshot bucket URL".clone_into(&mut alert.next);
     Some(alert.into())
-}
-
-/// Returns a condition if scheduled backups have failed and none has succeeded for two intervals.
-pub(super) fn snapshot_overdue(
-    name: &str,
-    snapshots: Option<&ScheduledBackups>,
-    now: Timestamp,
-) -> Option<Condition> {
-    let scheduled = snapshots.filter(|scheduled| {
-        let last = Timestamp(scheduled.counts.last_ms.load(Ordering::Relaxed));
-        // The last backup is dated in the future if the clock was set back since.
-        let age = now.since(last).max(last.since(now));
-        scheduled.counts.failed.load(Ordering::Relaxed) > 0 && age > scheduled.schedule.every * 2
-    })?;
-    let (to, time) = (scheduled.to.display(), show_duration(scheduled.schedule.every * 2));
-    let summary = format!(
-        "server {name} cannot write snapshots to {to}, and has none from the last {time}; see the server log for the cause"
-    );
-    Some(new_alert(AlertKind::SnapshotOverdue, format!("snapshots {name}"), now, summary).into())
 }
 
 #[cfg(test)]
@@ -168,16 +157,22 @@ mod tests {
             version: None,
             free_disk: Some(1 << 40),
             data_dir: None,
+            snapshot_failure: None,
             certificate_expires_at: Some(NOW.plus(EXPIRY_WARNING_THRESHOLD * 2)),
             clock_offset_ms: Some(0),
         }
     }
 
     #[test]
-    fn low_disk_and_expiring_certificate_fire_for_followers() {
+    fn disk_certificate_and_snapshot_problems_fire_for_followers() {
         assert_eq!(check_server(&server(2), NOW), []);
         let ends = Some(NOW.plus(EXPIRY_WARNING_THRESHOLD / 2));
-        let bad = ServerView { free_disk: Some(FREE_DISK_BYTES), certificate_expires_at: ends, ..server(2) };
+        let bad = ServerView {
+            free_disk: Some(FREE_DISK_BYTES),
+            certificate_expires_at: ends,
+            snapshot_failure: Some("cannot write".into()),
+            ..server(2)
+        };
         let alerts: Vec<_> = check_server(&bad, NOW)
             .into_iter()
             .map(|(_, status)| match status {
@@ -186,7 +181,10 @@ mod tests {
             })
             .collect();
         let kinds: Vec<AlertKind> = alerts.iter().map(|(kind, _)| *kind).collect();
-        assert_eq!(kinds, [AlertKind::DiskPressure, AlertKind::CertificateExpiring]);
+        assert_eq!(
+            kinds,
+            [AlertKind::DiskPressure, AlertKind::CertificateExpiring, AlertKind::SnapshotOverdue]
+        );
         assert!(alerts.iter().all(|(_, summary)| summary.contains("server s2")), "{alerts:?}");
     }
 
@@ -195,7 +193,10 @@ mod tests {
         let unreachable =
             ServerView { reachable: false, free_disk: None, certificate_expires_at: None, ..server(2) };
         let unknown = |resource: &str| (format!("{resource} s2"), SubjectStatus::Unknown);
-        assert_eq!(check_server(&unreachable, NOW), [unknown("disk"), unknown("certificate")]);
+        assert_eq!(
+            check_server(&unreachable, NOW),
+            [unknown("disk"), unknown("certificate"), unknown("snapshots")]
+        );
     }
 
     #[test]

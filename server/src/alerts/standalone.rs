@@ -118,9 +118,9 @@ impl Standalone {
         let memory =
             Arc::new(Memory { inner: Mutex::new(inner), revision: watch::Sender::new(Revision(0)), anchor });
         memory.configure(file, secrets);
-        let notifier = Notifier::new(Store::Memory(memory.clone()), host);
+        let notifier = Notifier::new(Store::Memory(memory.clone()));
         let (mut evaluator, mut loops) = (JoinSet::new(), JoinSet::new());
-        evaluator.spawn(evaluator::run(notifier.clone(), watch::channel(Vec::new()).1, None));
+        evaluator.spawn(evaluator::run(notifier.clone(), watch::channel(Vec::new()).1));
         notifier.spawn_senders(&mut loops);
         loops.spawn(run_controllers(memory.clone()));
         // The evaluator must subscribe before the first task starts.

@@ -57,11 +57,21 @@ pub(crate) async fn run(cluster: Cluster, scheduled: ScheduledBackups) {
         let (state, now, config) = (cluster.snapshot(), cluster.now(), scheduled.clone());
         let result = tokio::task::spawn_blocking(move || run_once(&config, &state, now)).await;
         let pause = match result {
-            Ok(Ok(wait)) => wait.clamp(Duration::from_secs(1), SCAN_INTERVAL),
+            Ok(Ok(wait)) => {
+                cluster.set_snapshot_failure(None);
+                wait.clamp(Duration::from_secs(1), SCAN_INTERVAL)
+            }
             Ok(Err(error)) => {
                 scheduled.counts.failed.fetch_add(1, Ordering::Relaxed);
                 let to = scheduled.to.display();
                 tracing::warn!(%error, %to, "cannot write the scheduled snapshot; retrying");
+
+                // The last backup is dated in the future if the clock was set back since.
+                let age_ms = now.0.abs_diff(scheduled.counts.last_ms.load(Ordering::Relaxed));
+                let is_overdue = age_ms > millis(scheduled.schedule.every * 2);
+                cluster.set_snapshot_failure(
+                    is_overdue.then(|| format!("cannot write snapshots to {to}: {error}")),
+                );
                 scheduled.schedule.every.min(RETRY_INTERVAL)
             }
             // The runtime is shutting down.

@@ -52,6 +52,7 @@ struct Shared {
     usage: usage::Usage,
     traffic: traffic::RouteTraffic,
     disk: disk::Disk,
+    snapshot_failure: Mutex<Option<String>>,
     audit: Mutex<audit::Queue>,
     limits: Limits,
     /// This server's leader epoch while its leader loops run. Only `leader::epoch` sets it.
@@ -74,6 +75,7 @@ impl Cluster {
             usage: Default::default(),
             traffic: Default::default(),
             disk,
+            snapshot_failure: Mutex::default(),
             audit: Mutex::default(),
             limits: Limits::default(),
             leader_epoch: watch::Sender::new(None),
@@ -262,6 +264,15 @@ impl Cluster {
     #[must_use]
     pub fn free_disk(&self) -> Option<u64> {
         self.shared.disk.free()
+    }
+
+    /// Returns why this server's scheduled snapshots are overdue. The leader asks each server for it.
+    pub(crate) fn snapshot_failure(&self) -> Option<String> {
+        self.shared.snapshot_failure.lock().clone()
+    }
+
+    pub(crate) fn set_snapshot_failure(&self, failure: Option<String>) {
+        *self.shared.snapshot_failure.lock() = failure;
     }
 
     /// Stops the Raft node and returns once the data directory can be reopened. A second call waits for the

@@ -56,6 +56,7 @@ mod tests {
             keys: vec![7, 8],
             free_disk: Some(1 << 30),
             data_dir: None,
+            snapshot_failure: None,
             certificate_expires_at: Some(Timestamp(5)),
             wall: Timestamp(6),
         }

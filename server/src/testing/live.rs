@@ -73,7 +73,6 @@ impl LiveCluster {
                 leases,
                 monitored,
                 overrides,
-                snapshots: None,
                 alerts,
             };
             tokio::spawn(leader::run(context, cluster.leadership(), stop.clone()));

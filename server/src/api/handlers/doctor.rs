@@ -22,7 +22,7 @@ impl Handler for Diagnose {
         let state = cluster.snapshot();
         let mut items = of_state(&state);
         items.extend(of_recovery(&state));
-        for (_, status) in alerting.cluster_findings(snapshots.as_ref()).await {
+        for (_, status) in alerting.cluster_findings().await {
             if let SubjectStatus::Firing(condition) = status {
                 items.extend(of_alert(condition.alert));
             }

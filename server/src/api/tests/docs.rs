@@ -120,6 +120,7 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
         version: Some(crate::status::version()),
         free_disk: Some(40 << 30),
         data_dir: None,
+        snapshot_failure: None,
         certificate_expires_at: Some(world.now),
         clock_offset_ms: Some(0),
     };

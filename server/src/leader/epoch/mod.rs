@@ -15,7 +15,6 @@ use super::{
     clock, controller_loop, external_services, fitness, job_health, liveness, scheduler_loop, watchdog,
 };
 use crate::alerts::{self, Alerting};
-use crate::backup::scheduled::ScheduledBackups;
 use crate::backup::uploads;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
@@ -35,7 +34,6 @@ pub struct LeaderContext {
     pub monitored: ExternalServiceReports,
     /// Settings to apply at the start of each leader epoch.
     pub overrides: Overrides,
-    pub snapshots: Option<ScheduledBackups>,
     pub alerts: Alerting,
 }
 
@@ -139,7 +137,7 @@ fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()
     loops.spawn(job_health::run(cluster()));
     loops.spawn(watchdog::run(cluster()));
     loops.spawn(clock::tick(cluster()));
-    alerts::spawn(&mut loops, &context.alerts, context.snapshots.as_ref());
+    alerts::spawn(&mut loops, &context.alerts);
     loops.spawn(uploads::run(cluster(), context.alerts.secret_store.clone()));
     loops
 }

@@ -42,15 +42,8 @@ async fn losing_leadership_stops_loops_and_regaining_starts_new_epoch() {
     let overrides = Overrides { heartbeat: None, node_timeout: Some(Duration::from_secs(9)) };
     let monitored = crate::sessions::ExternalServiceReports::default();
     let alerts = Alerting::standalone(cluster.clone());
-    let context = LeaderContext {
-        cluster: cluster.clone(),
-        membership: None,
-        leases,
-        monitored,
-        overrides,
-        snapshots: None,
-        alerts,
-    };
+    let context =
+        LeaderContext { cluster: cluster.clone(), membership: None, leases, monitored, overrides, alerts };
     let (leadership_tx, leadership) = watch::channel(leading(1, false));
     let stop = CancellationToken::new();
     let running = tokio::spawn(run(context, leadership, stop.clone()));
@@ -96,7 +89,6 @@ async fn epoch_of_another_server_ends_ours() {
         leases: LeaseTable::default(),
         monitored: crate::sessions::ExternalServiceReports::default(),
         overrides: Overrides::default(),
-        snapshots: None,
         alerts: Alerting::standalone(cluster.clone()),
     };
     let stop = CancellationToken::new();

@@ -63,6 +63,9 @@ pub struct PeerInfo {
     /// The directory on that disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<String>,
+    /// Why the server cannot write its scheduled snapshots, if it has had none for two intervals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_failure: Option<String>,
     /// When the server's certificate expires. `None` if it has no certificate or does not report it.
     pub certificate_expires_at: Option<Timestamp>,
     /// The server's wall clock when it reported this status.

@@ -30,6 +30,7 @@ fn fresh(id: u64) -> PeerInfo {
         keys: vec![],
         free_disk: None,
         data_dir: None,
+        snapshot_failure: None,
         certificate_expires_at: None,
         wall: proto::time::Timestamp(0),
     }
