@@ -62,9 +62,15 @@ impl Count {
             RolloutReason::Drain => step.before.nodes.is_draining(old.node),
             RolloutReason::Deployment => old.spec_version != new.spec_version,
             RolloutReason::Template => old.tasks.iter().any(|task| task.templates_changed),
-            RolloutReason::Hang => old.hangs(),
+            RolloutReason::Hang => old.hangs() || step.before.is_cut_off(record, old),
             RolloutReason::Rebalance => record.rebalance.moves.contains_key(&old.id),
         });
+        // An original that returns to a flapping node turns its successor into a replacement. That adds no copy.
+        let has_returned = matches!(step.command.kind, Kind::RegisterNode { .. });
+        if has_returned && cause == RolloutReason::Hang && step.before.allocs.get(new.id).is_some() {
+            return Ok(());
+        }
+
         ensure(INVARIANT, has_cause && matches!(step.command.kind, Kind::ApplyPlan(_)), || {
             format!("{} (alloc {}) is a replacement without its cause {cause:?}", new.name(), new.id.0)
         })?;

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use proto::ingress::CopyState;
 use proto::model::{Desired, JobType, OnLoss};
-use server_core::state::{Alloc, Kind, Observation, WatchdogStep};
+use server_core::state::{Alloc, Kind, LinkFault, Observation, WatchdogStep};
 
 use crate::event::Event;
 use crate::sim::Sim;
@@ -18,7 +18,8 @@ impl Sim {
         let is_waiting =
             !self.log.is_idle() || self.clients.requests.iter().any(|request| request.acked.is_none());
         if self.faults_ended && !is_waiting {
-            let steps = live.iter().map(|alloc| WatchdogStep::Observe(alloc.id, None)).collect();
+            let links = self.state.nodes.iter().map(|(id, _)| WatchdogStep::SetLinkFault(*id, None));
+            let steps = live.iter().map(|alloc| WatchdogStep::Observe(alloc.id, None)).chain(links).collect();
             return self.add_request(self.now, Kind::Watchdog(steps));
         }
 
@@ -27,6 +28,14 @@ impl Sim {
         for alloc in &live {
             if !self.faults_ended && self.rng.clients.chance(150) {
                 steps.extend(self.step_for(alloc));
+            }
+        }
+        for (id, node) in self.state.nodes.iter() {
+            if !self.faults_ended && self.rng.clients.chance(50) {
+                steps.push(WatchdogStep::SetLinkFault(
+                    *id,
+                    node.link_fault().is_none().then_some(LinkFault::Flapping),
+                ));
             }
         }
         if !steps.is_empty() {

@@ -70,7 +70,10 @@ async fn record_health(cluster: &Cluster, jobs: &BTreeSet<JobKey>, recheck: &mut
     for key in jobs {
         let Some(record) = state.jobs.get(key) else { continue };
         let interval = health_interval(&state, record, now);
-        if interval.health.is_down() || interval.health == Health::Pending || record.runs.repeats_times(now) {
+        if interval.health.is_down()
+            || matches!(interval.health, Health::Pending | Health::Unknown)
+            || record.runs.repeats_times(now)
+        {
             recheck.insert(key.clone());
         }
         if record.health.last().is_none_or(|last| last.health != interval.health) {

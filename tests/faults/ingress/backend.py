@@ -16,7 +16,7 @@ socket.onmessage = (message) => {
 };
 </script>"""
 
-# `/set/FAULT` changes it to `hang`, `errors`, `check-hang`, `check-errors` or `none`.
+# `/set/FAULT` changes it to `hang`, `body-hang`, `errors`, `check-hang`, `check-errors` or `none`.
 fault = os.environ.get("FAULT")
 
 
@@ -42,6 +42,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_header("Content-Type", "text/html")
         self.send_header("Content-Length", len(body))
         self.end_headers()
+        while fault == "body-hang" and self.path == "/":
+            time.sleep(0.2)
         self.wfile.write(body)
 
     def simulate_fault(self):

@@ -168,7 +168,7 @@ cells! {
     registry = Registry: dead = Dead, frozen = Frozen;
     control_link = ControlLink: dead = Dead, flapping = Flapping;
     leader_link = LeaderLink: dead = Dead;
-    tunnel_link = TunnelLink: dead = Dead;
+    tunnel_link = TunnelLink: dead = Dead, flapping = Flapping;
     link_in = LinkIn: dead = Dead, slow = Slow, flapping = Flapping;
     link_out = LinkOut: dead = Dead;
     leader = Leader: dead = Dead, frozen = Frozen, flapping = Flapping;

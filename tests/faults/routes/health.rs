@@ -65,8 +65,8 @@ fn hanging_copy_leaves_the_rotation_and_is_tried_again() {
     cluster.wait_page(0, &[URL]);
     let switches = [0, 1].map(|host| cluster.fault_switch("shop", host));
 
-    for set_fault in switches {
-        set_fault("hang");
+    for (set_fault, fault) in switches.into_iter().zip(["hang", "body-hang"]) {
+        set_fault(fault);
         until(Duration::from_secs(30), "all requests reach the other copy", || {
             (0..10).try_for_each(|_| cluster.curl(0, &["-m", "2", URL]).map(drop))
         });

@@ -11,10 +11,12 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use pool::Permit;
+use proto::ids::AllocId;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::backends::Lease;
 use super::connection::Peer;
+use super::routes::ActiveRoute;
 
 /// An upload may take any time, but must not pause for longer than this.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +53,7 @@ pub(super) struct UploadError;
 /// The body of a response.
 pub(super) enum Reply {
     Own(Option<Bytes>),
-    Forwarded { body: Incoming, _exchange: Box<Exchange> },
+    Forwarded { body: Incoming, exchange: Box<Exchange> },
 }
 
 /// The resources that a request holds until its response has ended.
@@ -59,6 +61,7 @@ pub(super) struct Exchange {
     pub(super) _lease: Lease,
     pub(super) _permits: [Permit; 2],
     pub(super) _peer: Arc<Peer>,
+    pub(super) source: Option<(ActiveRoute, AllocId)>,
 }
 
 impl Upload {
@@ -107,6 +110,18 @@ impl Body for Upload {
 
     fn size_hint(&self) -> SizeHint {
         self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+    }
+}
+
+/// A copy can also hang after the header. Without a length, that looks like a stream.
+impl Drop for Reply {
+    fn drop(&mut self) {
+        if let Self::Forwarded { body, exchange } = self
+            && body.size_hint().lower() > 0
+            && let Some((route, copy)) = &exchange.source
+        {
+            route.health().suspect_body(*copy);
+        }
     }
 }
 

@@ -122,6 +122,13 @@ impl Ingress {
         let mut sender = Sender::open(stream, version).await.map_err(protocol_error)?;
         let (head, mut body) =
             sender.send(request).await.map_err(|it| protocol_error(it.into_error()))?.into_parts();
+        // A body with a length must end or make progress. Any other may be a stream.
+        let started = Instant::now();
+        while body.size_hint().lower() > 0 && started.elapsed() < BODY_TIMEOUT {
+            let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await else { break };
+            frame.map_err(protocol_error)?;
+        }
+
         tokio::spawn(timeout(BODY_TIMEOUT, async move {
             while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
             drop(sender);

@@ -129,11 +129,12 @@ impl Ingress {
         let request =
             headers::forwarded(head, body, origin, &route.spec, protocol).ok_or(StatusCode::BAD_REQUEST)?;
         let (mut response, lease) = self.backends.send(route, request, outcome).await?;
-        let exchange = Box::new(Exchange { _lease: lease, _permits: permits, _peer: peer });
+        let source = outcome.copy.map(|(copy, _)| (route.clone(), copy));
+        let exchange = Box::new(Exchange { _lease: lease, _permits: permits, _peer: peer, source });
         headers::remove_hop_by_hop(response.headers_mut());
         *response.version_mut() = Version::HTTP_11;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(response.map(|body| Reply::Forwarded { body, _exchange: exchange }));
+            return Ok(response.map(|body| Reply::Forwarded { body, exchange }));
         }
         let upgrade = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
         self.tasks.spawn(relay(upgrade, hyper::upgrade::on(&mut response), exchange));

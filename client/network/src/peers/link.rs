@@ -25,6 +25,9 @@ const LATE_AFTER: Duration = Duration::from_millis(1_500);
 /// A node that has been silent for this long is dead. The end of a link alone changes nothing, because the peer's
 /// process may have been upgraded.
 const DEAD_AFTER: Duration = Duration::from_secs(5);
+
+/// A node that dies twice within this time stays a problem for as long, and its copies are tried last.
+const FLAP_WINDOW: Duration = Duration::from_secs(60);
 /// The shortest time between two changes from one node. It bounds the work that a node can cause.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
 /// How often to check that the node accepts new connections. A firewall that is enabled later keeps the link itself open.
@@ -52,12 +55,26 @@ struct Status {
     /// The last error since the last announcement.
     error: Option<String>,
     probe_error: Option<String>,
+    /// When the node last died, and whether that was within [`FLAP_WINDOW`] after the death before.
+    died: Option<(Instant, bool)>,
+}
+
+impl Status {
+    fn record_death(&mut self) {
+        let is_repeated = self.died.is_some_and(|(at, _)| at.elapsed() < FLAP_WINDOW);
+        self.died = Some((Instant::now(), is_repeated));
+    }
+
+    fn is_flapping(&self) -> bool {
+        self.died.is_some_and(|(at, is_repeated)| is_repeated && at.elapsed() < FLAP_WINDOW)
+    }
 }
 
 impl Link {
     pub(super) fn new(node: NodeId, key: Option<[u8; 32]>) -> Self {
         let key = key.map(OnceLock::from).unwrap_or_default();
-        let status = Status { heard_at: Instant::now(), alive: None, error: None, probe_error: None };
+        let status =
+            Status { heard_at: Instant::now(), alive: None, error: None, probe_error: None, died: None };
         Self { node, key, status: Mutex::new(status), handshakes: Semaphore::new(MAX_HANDSHAKES) }
     }
 
@@ -90,7 +107,7 @@ impl Link {
 
     pub(super) fn is_late(&self) -> bool {
         let status = self.status.lock();
-        status.heard_at.elapsed() > LATE_AFTER || status.probe_error.is_some()
+        status.heard_at.elapsed() > LATE_AFTER || status.probe_error.is_some() || status.is_flapping()
     }
 
     pub(super) fn has_result(&self) -> bool {
@@ -109,6 +126,7 @@ impl Link {
         let (status, NodeEntry { name, address, .. }) = (self.status.lock(), entry);
         let port = entry.tunnel_port.filter(|port| *port != 0)?;
         let error = match status.heard_at.elapsed() >= DEAD_AFTER {
+            _ if status.is_flapping() => "the link fails repeatedly",
             true => status.error.as_deref().unwrap_or("timed out"),
             false => status.probe_error.as_deref()?,
         };
@@ -147,6 +165,7 @@ pub(super) async fn maintain(peers: Arc<Peers>, link: Arc<Link>) {
             let left = DEAD_AFTER.checked_sub(link.status.lock().heard_at.elapsed());
             if left.is_none() && link.close() {
                 tracing::warn!(node = %link.node, "node is unreachable; resetting the connections to it");
+                link.status.lock().record_death();
                 peers.set_ready(&link, None);
             }
             sleep(left.unwrap_or(DEAD_AFTER)).await;

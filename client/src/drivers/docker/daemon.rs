@@ -301,7 +301,9 @@ impl Daemon {
     fn describe(&self, error: &Error) -> String {
         let socket = self.socket.display();
         if !self.socket.exists() {
-            return format!("{socket} not found; install Docker, for example Debian's docker.io package");
+            return format!(
+                "{socket} not found; start Docker, or install it, for example Debian's docker.io package"
+            );
         }
         format!("{socket}: {}", proto::error::root_cause(error))
     }
@@ -338,7 +340,10 @@ mod tests {
     async fn missing_socket_error_has_install_hint() {
         let daemon = Daemon::new(Path::new("/nonexistent/docker.sock"));
         let error = daemon.client().await.expect_err("the socket does not exist");
-        assert!(error.to_string().contains("/nonexistent/docker.sock not found; install Docker"), "{error}");
+        assert!(
+            error.to_string().contains("/nonexistent/docker.sock not found; start Docker, or install it"),
+            "{error}"
+        );
         assert_eq!(*daemon.status().borrow(), Status::Unavailable { message: error.message });
     }
 }

@@ -7,6 +7,7 @@ use tonic::Code;
 use tonic::transport::Endpoint;
 
 use super::Address;
+use crate::discovery::http::describe_io_error;
 
 /// Queries the gRPC health service. An empty `service` checks the whole server.
 ///
@@ -33,5 +34,5 @@ pub(super) async fn call((host, port): &Address, service: &str) -> Result<(), St
 
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let cause = proto::error::root_cause(error);
-    cause.downcast_ref::<std::io::Error>().map_or_else(|| cause.to_string(), super::describe_io_error)
+    cause.downcast_ref::<std::io::Error>().map_or_else(|| cause.to_string(), describe_io_error)
 }

@@ -10,7 +10,8 @@ use proto::model::HttpProbe;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-use super::{Address, CHECK_OUTPUT_BYTES, describe_io_error};
+use super::{Address, CHECK_OUTPUT_BYTES};
+use crate::discovery::http::describe_io_error;
 
 /// Sends the probe's request. The check passes with a status from 200 to 299.
 ///

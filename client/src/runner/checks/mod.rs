@@ -5,6 +5,7 @@
 mod grpc;
 mod http;
 mod script;
+mod tcp;
 mod ttl;
 
 use std::os::fd::OwnedFd;
@@ -14,19 +15,16 @@ use std::time::Duration;
 
 use client_core::checks::OVERDUE_AFTER;
 use executor::logs::redact::Redactor;
-use futures::TryFutureExt as _;
 use pool::{Exhausted, Owner};
 use proto::ids::JobKey;
 use proto::model::{Check, Probe};
 use proto::time::BootTime;
 use proto::units::show_duration;
-use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use self::script::Background;
 use crate::clock::Clock;
-use crate::discovery::http::describe_io_error;
 use crate::drivers::{AttemptId, Driver, Health, Reply};
 use crate::node::limits::Limits;
 use crate::runner::tasks::environment::TaskEnvironment;
@@ -72,6 +70,7 @@ pub struct Target {
     /// A pidfd of the main process, opened by the first script check.
     pidfd: OnceCell<OwnedFd>,
     heartbeat: ttl::Heartbeat,
+    reactions: tcp::Reactions,
     redactor: OnceLock<Redactor>,
 }
 
@@ -81,8 +80,18 @@ pub type Address = (String, u16);
 impl Target {
     #[must_use]
     pub fn new(job: JobKey, id: AttemptId, pid: u32, dir: PathBuf) -> Self {
-        let (pidfd, heartbeat, redactor) = Default::default();
-        Self { id, owner: Owner::Job(job), pid, dir, environment: None, pidfd, heartbeat, redactor }
+        let (pidfd, heartbeat, reactions, redactor) = Default::default();
+        Self {
+            id,
+            owner: Owner::Job(job),
+            pid,
+            dir,
+            environment: None,
+            pidfd,
+            heartbeat,
+            reactions,
+            redactor,
+        }
     }
 
     pub fn redactor(&self) -> &Redactor {
@@ -171,11 +180,7 @@ impl CheckRunner {
         match (&check.probe, address) {
             (Probe::Http(request), Some(address)) => with_timeout(limit, http::call(&address, request)).await,
             (Probe::Grpc(service), Some(address)) => with_timeout(limit, grpc::call(&address, service)).await,
-            (Probe::Tcp, Some((host, port))) => {
-                let connect = TcpStream::connect((host.as_str(), port));
-                let connect = connect.map_ok(drop).map_err(|error| describe_io_error(&error));
-                with_timeout(limit, connect).await
-            }
+            (Probe::Tcp, Some(address)) => target.reactions.check(address, limit).await,
             (Probe::Script(argv), _) => {
                 match script::run(&*self.driver, target, argv.clone(), Background::Kill, limit).await {
                     Ok(result) => result.map_or_else(CheckOutcome::Failed, |()| CheckOutcome::Passed),
@@ -207,8 +212,12 @@ async fn with_timeout(limit: Duration, probe: impl Future<Output = Result<(), St
     match timeout(limit, probe).await {
         Ok(Ok(())) => CheckOutcome::Passed,
         Ok(Err(message)) => CheckOutcome::Failed(message),
-        Err(_) => CheckOutcome::Failed(format!("timed out after {}", show_duration(limit))),
+        Err(_) => timed_out(limit),
     }
+}
+
+fn timed_out(limit: Duration) -> CheckOutcome {
+    CheckOutcome::Failed(format!("timed out after {}", show_duration(limit)))
 }
 
 /// Converts untrusted output to a single line of limited length.

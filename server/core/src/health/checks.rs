@@ -1,12 +1,17 @@
-//! Finds the health checks and the requests that keep an allocation from being healthy.
+//! Finds the reasons why a running allocation is not healthy.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use proto::model::{AlertKind, CheckResult, TaskStatus};
+use proto::time::Timestamp;
 use proto::view::Health;
 
-use super::{JobProblem, task_label};
+use super::{JobProblem, KILLED_WORKERS, task_label};
 use crate::state::{Alloc, JobRecord, State};
+
+/// A service with repeated OOM kills is healthy again after this time without one.
+const OOM_RECOVERY_TIME: Duration = Duration::from_secs(120);
 
 /// Returns the task whose check output explains why the allocation is not healthy. A failing check takes
 /// precedence over one that has not passed yet.
@@ -31,18 +36,55 @@ pub(super) fn overdue(state: &State, record: &JobRecord) -> Vec<JobProblem> {
     unknown.filter_map(describe).collect()
 }
 
-/// Returns the cause for an allocation that passes its checks, but does not serve the clients of its routes.
+/// Returns the cause for an allocation that does not serve the clients of its routes.
 pub(super) fn failing_requests(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<JobProblem> {
-    let observation = alloc.observation.as_ref().filter(|_| alloc.is_passing())?;
+    let observation = alloc.observation.as_ref()?;
     let text = format!("{} on {} {}", alloc.name(), state.node_name(alloc.node), alloc.request_problem()?);
     let health = if alloc.fails_requests() { Health::Failing } else { Health::Unknown };
 
-    // The ingress sends the requests to the other copies.
-    let is_covered =
-        state.active_allocs(record, &alloc.group).any(|it| it.healthy && it.observation.is_none());
+    // The ingress sends the requests to the other slots. A replacement in this slot must not notify as a new cause.
+    let is_covered = state
+        .active_allocs(record, &alloc.group)
+        .any(|it| it.healthy && it.observation.is_none() && it.index != alloc.index);
     let kind = if is_covered { AlertKind::CheckFailing } else { AlertKind::RouteFailing };
     Some(JobProblem {
         kind,
         ..JobProblem::new(health, Some(observation.since), text).of(alloc, None, "requests")
     })
+}
+
+/// Returns a cause for each allocation whose clients may not reach its node.
+pub(super) fn link_faults(state: &State, record: &JobRecord) -> Vec<JobProblem> {
+    let describe = |alloc: &Alloc| {
+        let (fault, node) = (state.link_fault_of(record, alloc)?, state.nodes.get(&alloc.node)?);
+        let text = format!("{} may be unreachable: {}", alloc.name(), fault.describe(&node.identity.name));
+        let since = node.condition(fault.name()).map(|condition| condition.since);
+        Some(JobProblem::new(Health::Unknown, since, text).of(alloc, None, "network"))
+    };
+
+    let allocs = state.nodes.with_link_fault().flat_map(|node| state.allocs_on(node));
+    allocs.filter(|alloc| alloc.job == record.key && alloc.is_active()).filter_map(describe).collect()
+}
+
+/// Returns a cause for each service whose workers the kernel keeps killing, while its main process runs.
+pub(super) fn killed_workers(state: &State, record: &JobRecord, now: Timestamp) -> Vec<JobProblem> {
+    let repeated = record.oom_series.iter().filter(|series| {
+        !series.has_only_exits
+            && series.last_at > series.since
+            && now.since(series.last_at) < OOM_RECOVERY_TIME
+    });
+
+    let mut causes = Vec::new();
+    for series in repeated {
+        let is_service = record.spec(&series.group).is_some_and(|spec| !spec.kind.is_batch());
+        if let Some(alloc) = state.allocs.get(series.alloc).filter(|alloc| is_service && alloc.is_active()) {
+            let cause = JobProblem::new(
+                Health::Failing,
+                Some(series.last_at),
+                series.describe(&state.node_name(series.node)),
+            );
+            causes.push(cause.of(alloc, Some(&series.task), KILLED_WORKERS));
+        }
+    }
+    causes
 }

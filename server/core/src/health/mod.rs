@@ -40,6 +40,9 @@ const HEALTH_MESSAGE_CHARS: usize = 200;
 /// The end of the ID of a problem whose cause is an unreachable Docker daemon.
 pub(crate) const DOCKER_DAEMON: &str = "Docker daemon";
 
+/// The end of the ID of a problem whose cause is repeated OOM kills in a task that keeps running.
+pub(crate) const KILLED_WORKERS: &str = "killed workers";
+
 /// The maximum number of causes listed in one line. The rest are only counted.
 const CAUSES_SHOWN: usize = 2;
 
@@ -73,7 +76,7 @@ impl JobHealth {
 ///   `healthy` flag.
 /// - Waiting: some allocations cannot be placed, unless they only wait for other groups of the job, or
 ///   would only replace allocations on a draining node.
-/// - Unknown: a health check that last passed is overdue.
+/// - Unknown: a health check that last passed is overdue, or clients may not reach a node.
 /// - Pending: other desired allocations are not healthy yet.
 /// - Stopped: a user stopped the job, even if its allocations are still shutting down.
 ///
@@ -126,9 +129,11 @@ pub(crate) fn job_problems(
     }
     let mut causes = failures(state, record, now.max(state.now));
     causes.iter_mut().for_each(|cause| cause.add_data_advice(state));
+    causes.extend(checks::killed_workers(state, record, now));
     causes.extend(doubled_slots(state, record, now));
     causes.extend(waits(state, record, counts_by_group));
     causes.extend(checks::overdue(state, record));
+    causes.extend(checks::link_faults(state, record));
     causes.extend(pending_causes(state, record, counts_by_group));
     causes
 }
@@ -209,7 +214,7 @@ fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<JobProblem
     // An unreachable Docker daemon explains failing checks, and failing checks explain restarts.
     let down = |alloc: &Alloc| match docker_unreachable(state, record, alloc) {
         Some(cause) => vec![cause],
-        None => unhealthy(state, alloc),
+        None => unhealthy(state, record, alloc),
     };
     let looping = active().flat_map(|alloc| {
         let tasks = unrecovered_tasks(state, record, alloc, now);
@@ -218,18 +223,28 @@ fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<JobProblem
     empty
         .chain(active().flat_map(down))
         .chain(looping)
-        .chain(active().filter_map(|alloc| checks::failing_requests(state, record, alloc)))
+        .chain(
+            active()
+                .filter(|alloc| alloc.is_passing())
+                .filter_map(|alloc| checks::failing_requests(state, record, alloc)),
+        )
         .collect()
 }
 
 /// Returns a cause for each task with a failing health check, oldest first.
-fn unhealthy(state: &State, alloc: &Alloc) -> Vec<JobProblem> {
+fn unhealthy(state: &State, record: &JobRecord, alloc: &Alloc) -> Vec<JobProblem> {
     let failing = alloc.tasks.iter().filter_map(|task| {
         let check = task.health.as_ref().filter(|check| check.is_failing())?;
         let (name, node) = (alloc.name(), state.node_name(alloc.node));
         let text = format!("{name} on {node}{} is unhealthy: {}", task_label(alloc, task), check.message);
         let cause = JobProblem::new(Health::Failing, Some(check.since), text);
-        Some(cause.of(alloc, Some(&task.name), "health check"))
+        let cause = cause.of(alloc, Some(&task.name), "health check");
+
+        // A check that fails after the requests have failed is the same problem, and needs no second notification.
+        match checks::failing_requests(state, record, alloc).filter(|_| alloc.fails_requests()) {
+            Some(JobProblem { kind, id, since, .. }) => Some(JobProblem { kind, id, since, ..cause }),
+            None => Some(cause),
+        }
     });
     let mut causes: Vec<JobProblem> = failing.collect();
     causes.sort_by_key(|cause| cause.since);

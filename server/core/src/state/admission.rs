@@ -10,7 +10,7 @@ use proto::model::{Liveness, MonitoredKind, MonitoredResource, NodeIdentity};
 use proto::time::Timestamp;
 use proto::view::NodeStatus;
 
-use super::{Alloc, NO_PROGRESS, NodeRecord, State};
+use super::{Alloc, LinkFault, NO_PROGRESS, NodeRecord, State};
 use crate::fence::fence_wait;
 
 /// The name of the node condition that is raised while a duplicate agent tries to register.
@@ -109,7 +109,9 @@ pub fn decide(
 pub fn is_raised_by_servers(resource: &MonitoredResource) -> bool {
     resource.kind == MonitoredKind::Agent
         && [DUPLICATE_AGENT, UNKNOWN_ALLOCS, NO_PROGRESS, NodeStatus::DRAIN_FAILED]
-            .contains(&resource.name.as_str())
+            .into_iter()
+            .chain(LinkFault::ALL.map(LinkFault::name))
+            .any(|name| name == resource.name)
 }
 
 impl NodeRecord {

@@ -30,6 +30,7 @@ pub struct Nodes {
 struct Flagged {
     draining: imbl::OrdSet<NodeId>,
     impaired: imbl::OrdSet<NodeId>,
+    with_link_fault: imbl::OrdSet<NodeId>,
     with_orphans: imbl::OrdSet<NodeId>,
 }
 
@@ -39,6 +40,7 @@ impl Flagged {
         for (set, is_member) in [
             (&mut self.draining, record.is_draining()),
             (&mut self.impaired, is_impaired),
+            (&mut self.with_link_fault, record.link_fault().is_some()),
             (&mut self.with_orphans, !record.orphans.is_empty()),
         ] {
             if is_member {
@@ -106,6 +108,10 @@ impl Nodes {
         self.flagged.impaired.iter().filter_map(|id| self.rows.get(id))
     }
 
+    pub fn with_link_fault(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
+        self.flagged.with_link_fault.iter().filter_map(|id| self.rows.get(id))
+    }
+
     /// Returns the nodes that run allocations which the state does not know.
     pub fn with_orphans(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
         self.flagged.with_orphans.iter().filter_map(|id| self.rows.get(id))
@@ -147,6 +153,7 @@ impl Nodes {
         self.table.remove(*id);
         self.flagged.draining.remove(id);
         self.flagged.impaired.remove(id);
+        self.flagged.with_link_fault.remove(id);
         self.flagged.with_orphans.remove(id);
         self.rows.remove(id)
     }

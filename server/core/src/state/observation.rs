@@ -1,15 +1,80 @@
 //! The facts about an allocation that its own agent does not report.
 
+use std::time::Duration;
+
 use proto::ids::{AllocId, NodeId};
 use proto::ingress::{CopyState, Verdict};
 use proto::model::{CheckResult, JobType, OnLoss};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Alloc, JobRecord};
+use super::{Alloc, JobRecord, NodeRecord, State};
 
 /// The name of the node condition that is raised while a node sends heartbeats, but takes up no allocation.
 pub const NO_PROGRESS: &str = "no-progress";
+
+/// A node that is lost again within this time after its return has not recovered in between.
+pub const FLAP_WINDOW: Duration = Duration::from_secs(60);
+
+/// The reason why clients may not reach the tasks of a node that is up. Such a node is the last choice for new
+/// allocations, and its stateless services move. It blocks no start, because a database there has no other place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkFault {
+    /// The node is lost again and again.
+    Flapping,
+    /// Most of its peers cannot reach its tunnel port.
+    Isolated,
+}
+
+impl LinkFault {
+    pub const ALL: [Self; 2] = [Self::Flapping, Self::Isolated];
+
+    /// Returns the name of the node condition.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Flapping => "flapping",
+            Self::Isolated => "isolated",
+        }
+    }
+
+    #[must_use]
+    pub fn describe(self, node: &str) -> String {
+        match self {
+            Self::Flapping => format!("node {node} is lost repeatedly; check its network and its load"),
+            Self::Isolated => format!("the other nodes cannot reach the services on {node}"),
+        }
+    }
+}
+
+impl NodeRecord {
+    #[must_use]
+    pub fn link_fault(&self) -> Option<LinkFault> {
+        LinkFault::ALL.into_iter().find(|fault| self.condition(fault.name()).is_some())
+    }
+}
+
+impl State {
+    /// Returns the fault of an allocation's node, if it may affect the allocation's clients.
+    #[must_use]
+    pub fn link_fault_of(&self, record: &JobRecord, alloc: &Alloc) -> Option<LinkFault> {
+        let node = self.nodes.with_link_fault().find(|node| node.identity.id == alloc.node)?;
+        let spec = record.spec_of(alloc).filter(|spec| !spec.kind.is_batch())?;
+        let may_listen = !spec.ports.is_empty() || spec.has_containers();
+        node.link_fault().filter(|fault| may_listen || *fault == LinkFault::Flapping)
+    }
+
+    /// Returns whether a copy should leave its node because of a [`LinkFault`].
+    #[must_use]
+    pub fn is_cut_off(&self, record: &JobRecord, alloc: &Alloc) -> bool {
+        // The clients of a static port need no tunnel, and would not follow a move.
+        let has_static_port = || {
+            record.spec_of(alloc).is_some_and(|spec| spec.ports.values().any(|port| port.number.is_some()))
+        };
+        self.link_fault_of(record, alloc)
+            .is_some_and(|fault| fault == LinkFault::Flapping || !has_static_port())
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observation {
@@ -31,6 +96,7 @@ pub enum WatchdogStep {
     GiveUp(AllocId),
     /// Raises or clears [`NO_PROGRESS`].
     SetStalled(NodeId, bool),
+    SetLinkFault(NodeId, Option<LinkFault>),
 }
 
 impl Alloc {

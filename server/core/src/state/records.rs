@@ -219,6 +219,9 @@ pub struct NodeRecord {
     pub eligibility: Eligibility,
     /// When `liveness` last changed.
     pub since: Timestamp,
+    /// The number of unplanned losses in a row, each within [`FLAP_WINDOW`](super::FLAP_WINDOW) after a return.
+    #[serde(default, skip_serializing_if = "proto::encoding::is_default")]
+    pub losses: u8,
     pub registered_at: Timestamp,
     /// The number of allocations that hold resources on the node.
     #[serde(skip)]

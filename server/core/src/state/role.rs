@@ -32,7 +32,7 @@ pub enum RolloutReason {
     Deployment,
     Template,
     Rebalance,
-    /// The occupant [hangs](Alloc::hangs).
+    /// The occupant [hangs](Alloc::hangs), or is [cut off](State::is_cut_off).
     Hang,
 }
 
@@ -101,7 +101,9 @@ impl State {
             RolloutReason::Rebalance => record.rebalance.target_of(alloc.id).is_some(),
             // A deployment needs the slots for its own replacements.
             RolloutReason::Hang => {
-                alloc.hangs() && record.may_overlap(alloc) && !record.current().deployment.is_timed()
+                (alloc.hangs() || self.is_cut_off(record, alloc))
+                    && record.may_overlap(alloc)
+                    && !record.current().deployment.is_timed()
             }
         }
     }

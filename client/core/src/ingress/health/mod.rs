@@ -4,6 +4,7 @@
 //! or by the failures of several clients.
 
 mod pages;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod visitors;
@@ -18,6 +19,7 @@ use proto::ingress::{CopyState, Verdict};
 use proto::time::BootTime;
 
 use self::pages::{ENOUGH_ANSWERS, Pages, Slowest, Urls};
+use self::stalls::Stalls;
 use self::visitors::{Tally, Visitors};
 
 /// A request without an answer for this long makes its copy a suspect.
@@ -104,13 +106,32 @@ struct CopyHealth {
     /// The fault that the probes have confirmed.
     fault: Option<(CopyState, String)>,
     visitors: Visitors,
+    stalls: Stalls,
     answered_at: Option<BootTime>,
 }
 
 impl CopyHealth {
     fn is_late(&self, now: BootTime) -> bool {
-        self.late_at.is_some_and(|at| at <= now)
-            && self.answered_at.is_none_or(|at| now.since(at) >= LATE_AFTER)
+        self.late_at.is_some_and(|at| at <= now) && self.is_silent(now)
+    }
+
+    fn is_silent(&self, now: BootTime) -> bool {
+        self.answered_at.is_none_or(|at| now.since(at) >= LATE_AFTER)
+    }
+
+    fn watch_stall(&mut self, now: BootTime) {
+        let is_unreachable = matches!(self.fault, Some((CopyState::Unreachable, _)));
+        if self.is_late(now) || (is_unreachable && self.is_silent(now)) {
+            self.stalls.record(now);
+        }
+    }
+
+    /// Records an answer, and returns whether its latency is typical of its page.
+    fn answer(&mut self, latency: Duration, now: BootTime) -> bool {
+        self.watch_stall(now);
+        self.stalls.end();
+        self.answered_at = Some(now);
+        self.fault.is_none() && !self.stalls.explains(latency, now)
     }
 
     fn suspect(&mut self, score: u32) {
@@ -121,6 +142,10 @@ impl CopyHealth {
 
     fn verdict(&self, route: &str, now: BootTime) -> Option<Verdict> {
         let failed_percent = self.probes.percent().max(self.visitors.failed_percent);
+        if self.stalls.is_fault(now) {
+            let message = format!("{route} repeatedly gives no response for seconds");
+            return Some(Verdict { state: CopyState::Unanswered, failed_percent: 100, message });
+        }
         if let Some((state, message)) = self.fault.clone() {
             return Some(Verdict { state, failed_percent, message });
         }
@@ -165,7 +190,11 @@ impl RouteHealth {
         for (id, entry) in listed.iter().filter(|(_, entry)| entry.is_eligible) {
             let copy = self.copies.entry(*id).or_default();
             copy.listed = entry.fault;
-            if entry.fault == Some(CopyFault::Requests) || (follows_fault && copy.answered_at.is_none()) {
+            if copy.stalls.is_fault(now) {
+                copy.suspect(1);
+            } else if entry.fault == Some(CopyFault::Requests)
+                || (follows_fault && copy.answered_at.is_none())
+            {
                 copy.suspect(SUSPECT_SCORE);
             }
         }
@@ -191,6 +220,10 @@ impl RouteHealth {
             }
             None => {
                 self.suspect(visit);
+                if latency >= SUSPECT_AFTER {
+                    self.copies_of(visit).for_each(|copy| copy.stalls.lose_visitor());
+                }
+
                 // A long poll ends in the same way.
                 let is_overdue =
                     self.slowest.limit().is_some_and(|limit| latency >= limit.max(MIN_ABANDONED));
@@ -215,8 +248,7 @@ impl RouteHealth {
 
     fn record_answer(&mut self, visit: Visit<'_>, status: u16, latency: Duration, now: BootTime) {
         let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id)) else { return };
-        let is_typical = copy.fault.is_none();
-        copy.answered_at = Some(now);
+        let is_typical = copy.answer(latency, now);
         copy.has_failed_last_visit = false;
 
         self.answers = self.answers.saturating_add(1);
@@ -249,11 +281,25 @@ impl RouteHealth {
         self.raise_suspicion(visit, 1);
     }
 
+    /// Records that a response of a known length has ended early. Its client may have given up.
+    pub fn suspect_body(&mut self, copy: AllocId) {
+        if let Some(copy) = self.copies.get_mut(&copy) {
+            copy.has_failed_last_visit = true;
+            copy.suspect(1);
+        }
+    }
+
+    /// Returns the copy of a request, or all copies if none has accepted it.
+    fn copies_of(&mut self, visit: Visit<'_>) -> impl Iterator<Item = &mut CopyHealth> {
+        let copies = self.copies.iter_mut().filter(move |(id, _)| visit.copy.is_none_or(|copy| copy == **id));
+        copies.map(|(_, copy)| copy)
+    }
+
     fn raise_suspicion(&mut self, visit: Visit<'_>, score: u32) {
         self.suspicions = self.suspicions.saturating_add(1);
         let is_popular = visit.is_page && self.pages.is_popular(visit.url);
 
-        for (_, copy) in self.copies.iter_mut().filter(|(id, _)| visit.copy.is_none_or(|copy| copy == **id)) {
+        for copy in self.copies_of(visit) {
             copy.prefers_popular |= is_popular;
             copy.has_failed_last_visit = true;
             copy.suspect(score);
@@ -308,19 +354,20 @@ impl RouteHealth {
     ) -> Duration {
         let is_significant = self.copies.get(&id).is_some_and(|copy| self.is_significant(copy, probe));
         let Some(copy) = self.copies.get_mut(&id) else { return Duration::ZERO };
+        copy.watch_stall(now);
         copy.late_at = None;
 
         match result {
             ProbeResult::Answered(latency) => {
+                let is_typical = copy.answer(latency, now) && !copy.stalls.is_fault(now);
                 if let Some(page) = self.pages.get_mut(&probe.path) {
                     page.answers_probes = true;
-                    if copy.fault.is_none() || !page.has_worked() {
+                    if is_typical || !page.has_worked() {
                         page.slowest.record(latency, now);
                     }
                 }
                 copy.probes.record(false);
                 copy.score = copy.score.saturating_sub(1);
-                copy.answered_at = Some(now);
             }
             ProbeResult::Failed(state, message) if is_significant || state == CopyState::Unreachable => {
                 copy.probes.record(true);
@@ -342,9 +389,15 @@ impl RouteHealth {
         }
 
         if copy.score == 0 {
-            let CopyHealth { listed, visitors, answered_at, .. } = std::mem::take(copy);
-            *copy =
-                CopyHealth { listed, visitors, answered_at, cleared_at: Some(now), ..CopyHealth::default() };
+            let CopyHealth { listed, visitors, stalls, answered_at, .. } = std::mem::take(copy);
+            *copy = CopyHealth {
+                listed,
+                visitors,
+                stalls,
+                answered_at,
+                cleared_at: Some(now),
+                ..CopyHealth::default()
+            };
         }
         PROBE_PAUSE
     }
@@ -363,6 +416,7 @@ impl RouteHealth {
         let is_ejected = |copy: &CopyHealth| {
             copy.fault.is_some()
                 || copy.listed == Some(CopyFault::Checks)
+                || copy.stalls.is_fault(now)
                 || copy.is_late(now)
                 || copy.visitors.failure.is_some_and(|(_, at)| now.since(at) < EJECTION_TIME)
         };
@@ -371,7 +425,10 @@ impl RouteHealth {
 
     /// Returns the verdicts for the leader. Call it about once a second. `route` is the name of the route.
     pub fn evaluate(&mut self, route: &str, now: BootTime) -> Vec<(AllocId, Verdict)> {
-        self.copies.values_mut().for_each(|copy| copy.visitors.evaluate(now));
+        for copy in self.copies.values_mut() {
+            copy.watch_stall(now);
+            copy.visitors.evaluate(now);
+        }
         self.copies.iter().filter_map(|(id, copy)| Some((*id, copy.verdict(route, now)?))).collect()
     }
 }

@@ -188,3 +188,26 @@ fn only_client_of_a_route_counts_for_a_url_that_has_worked() {
     assert_eq!(site.run(7, &["/api?x=1"], app).pop(), Some(Some(CopyState::Errors)));
     assert_eq!(site.run(20, &["/api?x=1"], WORKS).pop(), Some(None));
 }
+
+#[test]
+fn repeated_stalls_are_a_fault_only_if_visitors_give_up() {
+    const STALL: Duration = Duration::from_secs(5);
+
+    for (status, expected) in [(None, Some(CopyState::Unanswered)), (Some(200), None)] {
+        let mut site = Site::new(None);
+        site.run(5, &["/"], WORKS);
+
+        for expected in [None, expected] {
+            let visit = Visit { client: [10, 0, 0, 1].into(), url: "/", is_page: true, copy: Some(COPY) };
+            site.health.suspect(visit);
+            site.health.take_suspects(site.now);
+            let probe = site.health.next_probe(COPY, Duration::from_secs(60), site.now).expect("a suspect");
+
+            site.now = site.now.plus(STALL);
+            site.health.record(visit, status, STALL, site.now);
+            site.health.record_probe(COPY, &probe, ProbeResult::Answered(STALL), site.now);
+            assert_eq!(site.run(20, &["/"], WORKS).pop(), Some(expected));
+        }
+        assert_eq!(site.run(45, &["/"], WORKS).pop(), Some(None));
+    }
+}

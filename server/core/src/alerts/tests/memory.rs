@@ -30,6 +30,7 @@ fn killed_workers_notify_once_for_each_cause_until_a_quiet_period_has_passed() {
     // A restarted agent repeats its report.
     cluster.kill_workers(4, AT_LIMIT);
     assert_eq!(cluster.take(), [""; 0]);
+    assert_eq!(cluster.health().health, Health::Failing);
     let events = cluster.oom_events();
     assert!(events.len() == 2 && events[1].contains("killed 3 processes"), "{events:?}");
 
@@ -40,6 +41,7 @@ fn killed_workers_notify_once_for_each_cause_until_a_quiet_period_has_passed() {
     // A new leader takes over.
     cluster.observed = Observed::default();
     cluster.wait(590);
+    assert_eq!(cluster.health().health, Health::Healthy);
     assert_eq!(cluster.take(), [""; 0]);
     cluster.wait(80);
     assert_eq!(cluster.take(), ["resolved a oom"]);

@@ -1,8 +1,9 @@
 //! Finds the faults that an agent does not report, because it cannot see them or hangs itself.
 //!
-//! `requests` compares the allocations with the verdicts of other nodes, and `progress` gives a deadline to each state that
-//! waits for a node. See `docs/design/health.md`.
+//! `requests` compares the allocations with the verdicts of other nodes, `links` finds the nodes with a faulty network,
+//! and `progress` gives a deadline to each state that waits for a node. See `docs/design/health.md`.
 
+mod links;
 mod progress;
 mod requests;
 #[cfg(test)]
@@ -54,6 +55,7 @@ impl Watchdog {
     pub fn decide(&mut self, state: &State, verdicts: &Verdicts, now: Timestamp) -> Vec<WatchdogStep> {
         let mut pass =
             Pass { state, verdicts, now, before: &self.first_seen, seen: Timers::new(), steps: Vec::new() };
+        pass.watch_links();
         pass.watch_progress();
         pass.watch_requests();
 

@@ -32,8 +32,7 @@ impl Pass<'_> {
                 has_ingress && record.spec(&alloc.group).is_some_and(|it| !it.routed_ports().is_empty());
 
             let wanted = if alloc.lost {
-                let is_reachable = verdict.is_some_and(|verdict| !verdict.state.is_failure());
-                is_reachable.then(|| self.observation(CopyState::Reachable.into()))
+                verdict.and_then(|verdict| self.judge_lost(verdict))
             } else if !alloc.is_active() {
                 // Its observation is the baseline of its successor.
                 continue;
@@ -59,6 +58,14 @@ impl Pass<'_> {
 
     fn observation(&self, verdict: Verdict) -> Observation {
         Observation { verdict: Some(verdict), since: self.now }
+    }
+
+    /// Returns the observation of a lost copy. One that keeps hanging must not stop its replacement when it returns.
+    fn judge_lost(&self, verdict: &Verdict) -> Option<Observation> {
+        if verdict.state == CopyState::Unanswered {
+            return Some(self.observation(verdict.clone()));
+        }
+        (!verdict.state.is_failure()).then(|| self.observation(CopyState::Reachable.into()))
     }
 
     /// Returns the observation of a routed copy. A failure ends only when the copy has answered again.

@@ -1,13 +1,16 @@
 use proto::ids::JobKey;
 use proto::ingress::CopyState::{self, Errors, Reachable, Serving, Unanswered};
 use proto::ingress::Verdict;
-use proto::model::{Desired, Health, Job, NodeIdentity, Port, Route, StopReason};
+use proto::model::{
+    AllocStatus, Desired, Health, Job, MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, Port,
+    Route, StopReason,
+};
 
 use super::*;
 use crate::alerts::conditions::node_lost;
 use crate::health::health_interval;
-use crate::state::{JobRecord, Kind, NO_PROGRESS};
-use crate::testing::{World, job, node_identity};
+use crate::state::{Alloc, JobRecord, Kind, NO_PROGRESS};
+use crate::testing::{CLUSTER_EPOCH, World, job, node_identity};
 
 fn site(version: u32) -> Job {
     let mut site = job("web", 1);
@@ -163,4 +166,57 @@ fn work_leaves_a_node_that_only_sends_heartbeats() {
 
     cluster.run(4, |_| None);
     assert!(!is_stalled(&cluster.world) && cluster.world.allocs_on(0).is_empty());
+}
+
+#[test]
+fn slow_starter_leaves_a_flapping_node_and_serves_until_then() {
+    let (mut cluster, old) = Cluster::start(site(1));
+    let Alloc { node, state, tasks, .. } = cluster.world.alloc(old).clone();
+    let task = tasks[0].clone();
+
+    for expected_copies in [1, 1, 2, 2] {
+        cluster.world.lose(node);
+        cluster.world.advance(3000);
+        cluster.watch(|_| None);
+
+        let status = AllocStatus::new(old, 1000, state, vec![task.clone()]);
+        cluster.world.register(0, vec![(CLUSTER_EPOCH, status)]);
+        cluster.watch(|_| None);
+
+        let active = cluster.world.state.active_allocs(cluster.record(), "web").count();
+        assert_eq!((active, cluster.record().occupant_of("web", 0)), (expected_copies, Some(old)));
+    }
+    assert_eq!(cluster.health(), Health::Unknown);
+
+    cluster.run(8, |_| None);
+    assert_eq!(cluster.world.alloc(old).desired, Desired::Stop(StopReason::Unresponsive));
+
+    cluster.run(60, |_| None);
+    assert_eq!(cluster.world.state.nodes.with_link_fault().count(), 0);
+}
+
+#[test]
+fn service_leaves_a_node_only_if_several_peers_cannot_reach_it() {
+    let (mut cluster, old) = Cluster::start(site(1));
+
+    for (peer, is_kept) in [(1, true), (2, false)] {
+        let (node, state) = (cluster.world.node(peer), &cluster.world.state);
+        let generation = state.nodes.get(&node).expect("the node").generation;
+        let name = format!("{}n0", proto::catalog::UNREACHABLE_PREFIX);
+        let report = MonitoredResource::new(
+            MonitoredKind::Agent,
+            name,
+            MonitoredState::Down,
+            String::new(),
+            state.now,
+        );
+        cluster.world.apply(Kind::PutMonitored { node, generation, resources: vec![report] });
+
+        cluster.run(10, |_| None);
+        assert_eq!(cluster.world.alloc(old).is_active(), is_kept);
+    }
+
+    cluster.world.put(job("other", 3));
+    cluster.run(4, |_| None);
+    assert_eq!(cluster.world.allocs_on(0), []);
 }

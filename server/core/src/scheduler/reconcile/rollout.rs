@@ -12,6 +12,7 @@ use super::group::GroupView;
 use super::missing::Fit;
 use super::{GroupDiff, Replace, SlotRequest};
 use crate::scheduler::filter::cache::FeasibilityCache;
+use crate::scheduler::fits_elsewhere;
 use crate::state::{Alloc, Blocker, Phase, PlanStop, Replacement, RolloutReason, RolloutStep, Stage};
 
 /// How long a replacement serves beside an occupant that hangs. If a dependency or the load is the cause, the replacement
@@ -136,7 +137,15 @@ impl<'a> GroupView<'a> {
         }
         let is_ready = match stage {
             Stage::Canary => false,
-            Stage::Beside if cause == RolloutReason::Hang => self.is_available(new, cause) && !new.hangs(),
+            Stage::Beside if cause == RolloutReason::Hang => {
+                // A fault of the node's link needs no probation, because the replacement cannot inherit it.
+                let has_proven_itself = if self.state.is_cut_off(self.record, old) {
+                    new.healthy
+                } else {
+                    self.is_available(new, cause)
+                };
+                has_proven_itself && !new.hangs() && !self.state.is_cut_off(self.record, new)
+            }
             Stage::Beside if !old.is_passing() && self.was_unhealthy_at_start(old, cause) => new.healthy,
             Stage::Beside => self.is_available(new, cause),
             Stage::Held | Stage::TakingOver => new.state == AllocState::Prepared,
@@ -370,7 +379,9 @@ impl<'a> GroupView<'a> {
         let replaces = slot.replaces.map(|replace| Replace { may_stop_first: false, ..replace });
         let slot = SlotRequest { avoid: Some(old.node), replaces, ..slot };
 
-        let fits = self.replacement_fit(requests.cache, &slot) == Fit::Now;
+        let would_help =
+            !self.state.is_cut_off(self.record, old) || fits_elsewhere(self.state, self.record, old);
+        let fits = would_help && self.replacement_fit(requests.cache, &slot) == Fit::Now;
         if fits {
             requests.diff.place.push(slot);
         } else {

@@ -94,7 +94,7 @@ impl<'s> Candidates<'s> {
         let usage = UsageScore::new(state, departing, || {
             class_filter.as_ref().map_or_else(|| capacity.table.load(), |it| it.load(&capacity.table))
         });
-        let start_failures = StartFailures::of(state, request);
+        let start_failures = StartFailures::of(state, request).with_link_faults(state);
         let mut allowed = 0;
         let (simple, has_affinities) = (class_filter.is_none(), request.constraints.has_affinities());
         let may_skip = simple && !has_affinities && has_no_spread && !usage.has_adjustments();

@@ -48,6 +48,14 @@ impl StartFailures {
         Self(nodes.into_iter().zip(1..).collect())
     }
 
+    /// Adds the nodes on which the group could start, but may not be reachable.
+    pub(super) fn with_link_faults(mut self, state: &State) -> Self {
+        for node in state.nodes.with_link_fault() {
+            self.0.entry(node.identity.id).or_insert(1);
+        }
+        self
+    }
+
     pub(in crate::scheduler) fn into_nodes(self) -> impl Iterator<Item = NodeId> {
         self.0.into_keys()
     }

@@ -240,7 +240,7 @@ fn visit_node(node: &mut NodeRecord, visit: Visitor<'_>) {
     let NodeRecord {
         since, registered_at, drain, maintenance_until, interruption, monitored,
         identity: _, generation: _, liveness: _, eligibility: _, alloc_count: _, used: _, ports: _, allocs: _,
-        orphans: _, orphans_to_stop: _, inherited: _, usage_at_register: _, registered: _,
+        orphans: _, orphans_to_stop: _, inherited: _, usage_at_register: _, registered: _, losses: _,
     } = node;
     visit(Record, since);
     visit(Record, registered_at);

@@ -1,7 +1,7 @@
 //! Applies a group's `disconnect` policy: decides which copy survives when a lost node returns, and keeps an
 //! interrupted batch allocation from running again.
 
-use proto::ids::NodeId;
+use proto::ids::{AllocId, NodeId};
 use proto::model::{
     AllocState, AllocStatus, CheckStatus, Desired, EventKind, JobType, OnLoss, Reason, StopReason, TaskPhase,
     TaskStatus,
@@ -10,7 +10,7 @@ use proto::model::{
 use super::plans::subject_of;
 use super::slots::is_fenced_off;
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, FailedSlot, JobRecord, Role, State};
+use crate::state::{Alloc, Changes, FailedSlot, JobRecord, Replacement, Role, RolloutReason, Stage, State};
 
 impl JobRecord {
     /// Returns whether `alloc` is lost and its slot stays empty until its node returns.
@@ -56,8 +56,7 @@ impl State {
         }
         if let Some(replacement) = self.displaced_by(&alloc, status).map(|it| it.id) {
             self.record_duplicate(&alloc, "is kept", changes);
-            self.set_role(replacement, Role::Leaving);
-            self.mark_stopping(replacement, StopReason::OriginalReturned, changes);
+            self.displace(replacement, &alloc, changes);
         }
         let is_replaced = !alloc.is_occupant() || self.is_replaced(&alloc);
         let Some(found) = self.allocs.get_mut(alloc.id) else { return };
@@ -82,6 +81,23 @@ impl State {
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Takes the slot from a replacement. It goes on starting if the original hangs or its node flaps, because a slow
+    /// starter could otherwise never leave that node.
+    fn displace(&mut self, replacement: AllocId, original: &Alloc, changes: &mut Changes) {
+        let cause = RolloutReason::Hang;
+        let is_still_needed = self.jobs.get(&original.job).is_some_and(|record| {
+            self.needs_replacement(record, original, cause)
+                && record.replacement_of(&original.group, original.index).is_none()
+        });
+
+        if is_still_needed {
+            self.set_role(replacement, Role::Replacement(Replacement { cause, stage: Stage::Beside }));
+        } else {
+            self.set_role(replacement, Role::Leaving);
+            self.mark_stopping(replacement, StopReason::OriginalReturned, changes);
         }
     }
 

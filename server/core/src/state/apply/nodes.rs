@@ -11,7 +11,9 @@ use proto::model::{
 use super::plans::subject_of;
 use super::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, LivenessChange, NodeRecord, Outcome, Rejection, Role, State};
+use crate::state::{
+    Alloc, Changes, FLAP_WINDOW, LivenessChange, NodeRecord, Outcome, Rejection, Role, State,
+};
 
 type ReportedAlloc = (ClusterEpoch, AllocStatus, Resources);
 
@@ -185,6 +187,8 @@ impl State {
         let now = self.now;
         let is_planned = self.nodes.get(&id).is_some_and(|node| self.is_absence_planned(node, now));
         let Some(mut node) = self.nodes.get_mut(&id) else { return };
+        let earlier_losses = if now.since(node.since) < FLAP_WINDOW { node.losses } else { 0 };
+        node.losses = if is_planned { 0 } else { earlier_losses.saturating_add(1) };
         (node.liveness, node.since) = (Liveness::Down, now);
         if !is_planned {
             node.end_maintenance(now);
@@ -247,6 +251,7 @@ fn new_node(identity: NodeIdentity, now: proto::time::Timestamp) -> NodeRecord {
         liveness: Liveness::Up,
         eligibility: Eligibility::Eligible,
         since: now,
+        losses: 0,
         registered_at: now,
         alloc_count: 0,
         used: Resources::default(),

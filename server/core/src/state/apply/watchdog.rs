@@ -1,12 +1,12 @@
 //! Applies the decisions of the watchdog. Each is checked again, because a report may have arrived in between.
 
-use proto::ids::AllocId;
+use proto::ids::{AllocId, NodeId};
 use proto::ingress::CopyState;
 use proto::model::{Desired, EventKind, RolloutFailure, StopReason};
 
 use super::plans::subject_of;
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, NO_PROGRESS, Observation, Outcome, State, WatchdogStep};
+use crate::state::{Alloc, Changes, LinkFault, NO_PROGRESS, Observation, Outcome, State, WatchdogStep};
 
 impl State {
     pub(super) fn apply_watchdog_steps(
@@ -27,6 +27,7 @@ impl State {
                         self.request_stop(id, StopReason::NodeUnsuitable, changes);
                     }
                 }
+                WatchdogStep::SetLinkFault(node, fault) => self.set_link_fault(node, fault, changes),
                 WatchdogStep::GiveUp(id) => self.give_up(id, changes),
                 WatchdogStep::SetStalled(node, is_stalled) => {
                     let message = "the agent sends heartbeats, but does not take up its new allocations; its disk may hang";
@@ -40,6 +41,20 @@ impl State {
             }
         }
         Outcome::Done
+    }
+
+    fn set_link_fault(&mut self, id: NodeId, fault: Option<LinkFault>, changes: &mut Changes) {
+        let Some(node) = self.nodes.get(&id).cloned() else { return };
+        for kind in LinkFault::ALL {
+            let problem = (fault == Some(kind)).then(|| (kind.describe(&node.identity.name), Vec::new()));
+            self.set_condition(id, kind.name(), problem, changes);
+        }
+
+        let live = self.allocs_on(&node).filter(|alloc| !alloc.is_terminal());
+        for job in live.map(|alloc| alloc.job.as_ref().clone()).collect::<Vec<_>>() {
+            self.invalidate_steps(&job);
+            changes.jobs.insert(job);
+        }
     }
 
     fn put_observation(&mut self, id: AllocId, observation: Option<Observation>, changes: &mut Changes) {

@@ -1,0 +1,79 @@
+//! TCP checks. The kernel completes the connections of a frozen task, so the check also watches for a reaction.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use proto::units::show_duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+use super::{Address, CheckOutcome, timed_out};
+use crate::discovery::http::describe_io_error;
+
+/// The wait for a task that has never reacted. It may ignore its connections by design.
+const FIRST_WAIT: Duration = Duration::from_millis(50);
+
+/// A busy task may leave connections waiting for this long.
+const MAX_SILENCE: Duration = Duration::from_secs(15);
+
+/// The ports on which a task has greeted or closed a connection, each with the start of its current silence.
+#[derive(Default)]
+pub(super) struct Reactions(Mutex<BTreeMap<u16, Option<Instant>>>);
+
+impl Reactions {
+    pub(super) async fn check(&self, (host, port): Address, limit: Duration) -> CheckOutcome {
+        let started = Instant::now();
+        let mut stream = match timeout(limit, TcpStream::connect((host.as_str(), port))).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return CheckOutcome::Failed(describe_io_error(&error)),
+            Err(_) => return timed_out(limit),
+        };
+
+        let wait = if self.0.lock().contains_key(&port) { limit } else { FIRST_WAIT };
+        let has_reacted = stream.shutdown().await.is_err() || timeout(wait, stream.read_u8()).await.is_ok();
+
+        let mut ports = self.0.lock();
+        if has_reacted {
+            ports.insert(port, None);
+        } else if let Some(silence) = ports.get_mut(&port)
+            && silence.get_or_insert(started).elapsed() >= MAX_SILENCE
+        {
+            let time = show_duration(MAX_SILENCE);
+            return CheckOutcome::Failed(format!(
+                "timed out after {time}: the task no longer handles its connections"
+            ));
+        }
+        CheckOutcome::Passed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn silence_fails_only_a_task_that_has_reacted_before() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let check = async |reactions: &Reactions| {
+            reactions.check(("127.0.0.1".into(), port), Duration::from_millis(500)).await
+        };
+
+        let (frozen, passive) = (Reactions::default(), Reactions::default());
+        while frozen.0.lock().is_empty() {
+            tokio::join!(check(&frozen), async { drop(listener.accept().await) });
+        }
+        assert_eq!(
+            [check(&frozen).await, check(&passive).await],
+            [CheckOutcome::Passed, CheckOutcome::Passed]
+        );
+
+        tokio::time::pause();
+        tokio::time::advance(MAX_SILENCE).await;
+        tokio::time::resume();
+        assert!(matches!(check(&frozen).await, CheckOutcome::Failed(_)));
+        assert_eq!(check(&passive).await, CheckOutcome::Passed);
+    }
+}
