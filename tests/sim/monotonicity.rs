@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proto::model::{Desired, StopReason};
-use server_core::state::{Alloc, DrainStep, Kind, Role, Stage, WatchdogStep};
+use server_core::state::{Alloc, DrainStep, Kind, Role, RolloutReason, Stage, WatchdogStep};
 
 use crate::invariants::{Step, ensure};
 use crate::sim::Violation;
@@ -25,7 +25,7 @@ impl Monotonicity {
         ensure(INVARIANT, step.after.next_id >= step.before.next_id, || "next_id went back".into())?;
         for (id, after) in step.after.allocs.iter() {
             if let Some(before) = step.before.allocs.get(id) {
-                check_immutable_fields(before, after)?;
+                check_immutable_fields(&step.command.kind, before, after)?;
                 // A clock step moves the times in the reports.
                 if !matches!(step.command.kind, Kind::StepClock { .. }) {
                     check_observed(&step.command.kind, before, after)?;
@@ -45,7 +45,7 @@ impl Monotonicity {
     }
 }
 
-fn check_immutable_fields(before: &Alloc, after: &Alloc) -> Result<(), Violation> {
+fn check_immutable_fields(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Violation> {
     // The release of a hold adds the resources and ports that the predecessor was holding. The agent's first report
     // adds the dynamic port.
     let reserved =
@@ -70,7 +70,11 @@ fn check_immutable_fields(before: &Alloc, after: &Alloc) -> Result<(), Violation
         Role::Occupant => 2,
         Role::Leaving => 3,
     };
-    ensure(INVARIANT, stage(after) >= stage(before), || {
+    // The only step back: a successor that does not serve yet goes on starting beside its returning original.
+    let is_displaced = matches!(kind, Kind::RegisterNode { .. })
+        && before.is_occupant()
+        && after.replacement().is_some_and(|it| it.cause == RolloutReason::Hang);
+    ensure(INVARIANT, is_displaced || stage(after) >= stage(before), || {
         format!("the role of {} went from {:?} to {:?}", before.id.0, before.role, after.role)
     })?;
     ensure(INVARIANT, after.version >= before.version, || format!("the version of {} went back", before.id.0))
