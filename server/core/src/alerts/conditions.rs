@@ -276,45 +276,41 @@ fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl It
     let down = node.monitored.iter().filter(|resource| resource.state == MonitoredState::Down);
     // The alerts of its peers report an isolated node.
     let isolation = node.condition(LinkFault::Isolated.name());
-    down.filter(move |resource| resource.kind != MonitoredKind::Memory && Some(*resource) != isolation).map(
-        move |resource| {
-            let subject = format!("{} {}@{name}", resource.kind.as_str(), resource.name);
-            // A duplicate agent is often the reason why the node is down.
-            if node.liveness != Liveness::Up && resource.name != crate::state::admission::DUPLICATE_AGENT {
-                return (subject, SubjectStatus::Unknown);
-            }
-            let kind = match resource.kind {
-                MonitoredKind::Container | MonitoredKind::Unit => AlertKind::ExternalServiceDown,
-                MonitoredKind::Disk => AlertKind::DiskPressure,
-                MonitoredKind::Certificate => AlertKind::CertificateExpiring,
-                MonitoredKind::Agent => AlertKind::NodeCondition,
-                MonitoredKind::Writer => AlertKind::ForeignWriter,
-                MonitoredKind::Memory => AlertKind::MemoryPressure,
-            };
-            let mut alert = new_alert(kind, subject, resource.since, resource.down_message(name));
-            alert.node = Some(name.clone());
-            alert.next = match resource.kind {
-                MonitoredKind::Agent | MonitoredKind::Writer => format!("minijob node status {name}"),
-                _ => format!("minijob status {}", resource.name),
-            };
-            let allocs = resource.allocs.iter().filter_map(|id| state.allocs.get(*id));
-            let jobs: BTreeSet<String> = allocs.map(|alloc| format!("affects job {}", alloc.job)).collect();
-            alert.details = jobs.into_iter().take(MAX_LISTED).collect();
-            // A maintenance or a reboot restarts the services of its host, but does not fill its disks.
-            let is_service = matches!(kind, AlertKind::ExternalServiceDown | AlertKind::NodeCondition)
-                && resource.name != crate::state::admission::DUPLICATE_AGENT;
-            let restarted = node
-                .interruption
-                .as_deref()
-                .filter(|it| it.in_a_row == 1)
-                .map(interruptions::services_due_at);
-            let planned_until =
-                node.maintenance_until.map(|it| it.plus(SETTLE_TIME)).max(restarted).filter(|_| is_service);
-            Condition::with_causes(alert, [leading_words(&resource.message)])
-                .planned_until(planned_until)
-                .into()
-        },
-    )
+    let reported =
+        down.filter(move |resource| resource.kind != MonitoredKind::Memory && Some(*resource) != isolation);
+
+    reported.map(move |resource| {
+        let subject = format!("{} {}@{name}", resource.kind.as_str(), resource.name);
+        // A duplicate agent is often the reason why the node is down.
+        if node.liveness != Liveness::Up && resource.name != crate::state::admission::DUPLICATE_AGENT {
+            return (subject, SubjectStatus::Unknown);
+        }
+        let kind = match resource.kind {
+            MonitoredKind::Container | MonitoredKind::Unit => AlertKind::ExternalServiceDown,
+            MonitoredKind::Disk => AlertKind::DiskPressure,
+            MonitoredKind::Certificate => AlertKind::CertificateExpiring,
+            MonitoredKind::Agent => AlertKind::NodeCondition,
+            MonitoredKind::Writer => AlertKind::ForeignWriter,
+            MonitoredKind::Memory => AlertKind::MemoryPressure,
+        };
+        let mut alert = new_alert(kind, subject, resource.since, resource.down_message(name));
+        alert.node = Some(name.clone());
+        alert.next = match resource.kind {
+            MonitoredKind::Agent | MonitoredKind::Writer => format!("minijob node status {name}"),
+            _ => format!("minijob status {}", resource.name),
+        };
+        let allocs = resource.allocs.iter().filter_map(|id| state.allocs.get(*id));
+        let jobs: BTreeSet<String> = allocs.map(|alloc| format!("affects job {}", alloc.job)).collect();
+        alert.details = jobs.into_iter().take(MAX_LISTED).collect();
+        // A maintenance or a reboot restarts the services of its host, but does not fill its disks.
+        let is_service = matches!(kind, AlertKind::ExternalServiceDown | AlertKind::NodeCondition)
+            && resource.name != crate::state::admission::DUPLICATE_AGENT;
+        let restarted =
+            node.interruption.as_deref().filter(|it| it.in_a_row == 1).map(interruptions::services_due_at);
+        let planned_until =
+            node.maintenance_until.map(|it| it.plus(SETTLE_TIME)).max(restarted).filter(|_| is_service);
+        Condition::with_causes(alert, [leading_words(&resource.message)]).planned_until(planned_until).into()
+    })
 }
 
 /// Returns the start of a message up to its first number or explanation, such as `nearly full`. It names the

@@ -49,7 +49,7 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
     let mut found = job_problems(state, record, &counts, now);
     // The node's alert reports the interruption of a batch task that is retried.
     found.retain(|problem| problem.kind != AlertKind::NodeRestarted);
-    // These have an alert of their own.
+    // The `oom` alert reports killed workers.
     found.retain(|problem| !problem.id.ends_with(health::KILLED_WORKERS));
     let of_groups = counts.iter().flat_map(|(name, counts)| {
         let of_group: Vec<&JobProblem> = found.iter().filter(|cause| cause.group == *name).collect();

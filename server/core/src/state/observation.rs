@@ -67,12 +67,11 @@ impl State {
     /// Returns whether a copy should leave its node because of a [`LinkFault`].
     #[must_use]
     pub fn is_cut_off(&self, record: &JobRecord, alloc: &Alloc) -> bool {
-        // The clients of a static port need no tunnel, and would not follow a move.
+        // The clients of a static port need neither the tunnel nor the agent, and would not follow a move.
         let has_static_port = || {
             record.spec_of(alloc).is_some_and(|spec| spec.ports.values().any(|port| port.number.is_some()))
         };
-        self.link_fault_of(record, alloc)
-            .is_some_and(|fault| fault == LinkFault::Flapping || !has_static_port())
+        self.link_fault_of(record, alloc).is_some() && !has_static_port()
     }
 }
 

@@ -9,7 +9,7 @@ use proto::model::{
 use super::*;
 use crate::alerts::conditions::node_lost;
 use crate::health::health_interval;
-use crate::state::{Alloc, JobRecord, Kind, NO_PROGRESS};
+use crate::state::{Alloc, JobRecord, Kind, LinkFault, NO_PROGRESS};
 use crate::testing::{CLUSTER_EPOCH, World, job, node_identity};
 
 fn site(version: u32) -> Job {
@@ -219,4 +219,20 @@ fn service_leaves_a_node_only_if_several_peers_cannot_reach_it() {
     cluster.world.put(job("other", 3));
     cluster.run(4, |_| None);
     assert_eq!(cluster.world.allocs_on(0), []);
+}
+
+#[test]
+fn link_fault_moves_no_service_with_a_static_port() {
+    for fault in LinkFault::ALL {
+        let mut site = site(1);
+        for group in site.groups.values_mut() {
+            group.ports.insert("http".into(), Port::fixed(8080));
+        }
+        let (mut cluster, old) = Cluster::start(site);
+
+        let node = cluster.world.alloc(old).node;
+        cluster.world.apply(Kind::Watchdog(vec![WatchdogStep::SetLinkFault(node, Some(fault))]));
+        cluster.world.settle();
+        assert_eq!((cluster.world.live("web"), cluster.health()), (vec![old], Health::Unknown), "{fault:?}");
+    }
 }
