@@ -1,3 +1,4 @@
+version: "3.9"
 services:
   proxy:
     image: names/probe:1

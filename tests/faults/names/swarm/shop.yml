@@ -1,4 +1,5 @@
 # Every service has `endpoint_mode: dnsrr`, because a virtual address of Swarm needs IPVS in the kernel.
+version: "3.9"
 x-server: &server
   image: names/probe:1
   command: probe serve 80
