@@ -28,6 +28,9 @@ pub const TURNED_OFF: &str = "turned off with `names: false` in agent.yml";
 /// Starts the name of the node condition about another node that cannot be reached. That node's name follows.
 pub const UNREACHABLE_PREFIX: &str = "names.unreachable.";
 
+/// The cause in the message of such a condition if the link has failed twice within a minute.
+pub const FLAPPING_LINK: &str = "the link fails repeatedly";
+
 /// The full name of a group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupKey {

@@ -11,7 +11,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use network::control::{self, Settings, Started};
-use proto::catalog::UNREACHABLE_PREFIX;
+use proto::catalog::{FLAPPING_LINK, UNREACHABLE_PREFIX};
 use proto::ids::AllocId;
 use proto::model::Protocol;
 use tokio::process::Command;
@@ -38,6 +38,9 @@ const CRASH_LOOP: u32 = 3;
 
 /// How often the problems of the processes are copied to the node conditions.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A link that fails for the second time is no passing problem. The delay lets the servers notice a lost node first.
+const FLAPPING_DELAY: Duration = Duration::from_secs(5);
 
 /// The variables that a network process does not inherit.
 const SECRET_VARIABLES: [&str; 2] = ["MINIJOB_TOKEN", "MINIJOB_JOIN_TOKEN"];
@@ -158,7 +161,11 @@ impl Supervisor {
             current.retain(|name, _| (self.inputs.has_session)() || !name.starts_with(UNREACHABLE_PREFIX));
             self.problems.retain(|name, _| current.contains_key(name));
             for (name, message) in current {
-                let problem = Problem::new(message).affecting(self.affected());
+                let mut problem = Problem::new(&message).affecting(self.affected());
+                if message.contains(FLAPPING_LINK) {
+                    problem = problem.after(FLAPPING_DELAY);
+                }
+
                 // Both kinds of process may have a problem of the same name.
                 let prefix = if self.settings.ingress.is_some() { "ingress: " } else { "" };
                 let scoped = |name: &String| self.conditions.scoped(format!("{prefix}{name}"));

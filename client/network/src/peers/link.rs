@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pki::tls::{PeerId, PeerTls};
-use proto::catalog::{NodeEntry, UNREACHABLE_PREFIX};
+use proto::catalog::{FLAPPING_LINK, NodeEntry, UNREACHABLE_PREFIX};
 use proto::ids::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
@@ -126,7 +126,7 @@ impl Link {
         let (status, NodeEntry { name, address, .. }) = (self.status.lock(), entry);
         let port = entry.tunnel_port.filter(|port| *port != 0)?;
         let error = match status.heard_at.elapsed() >= DEAD_AFTER {
-            _ if status.is_flapping() => "the link fails repeatedly",
+            _ if status.is_flapping() => FLAPPING_LINK,
             true => status.error.as_deref().unwrap_or("timed out"),
             false => status.probe_error.as_deref()?,
         };

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use proto::catalog::UNREACHABLE_PREFIX;
 use proto::ids::JobKey;
 use proto::ingress::CopyState;
 use proto::model::{
@@ -274,10 +275,13 @@ impl From<Condition> for Finding {
 fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl Iterator<Item = Finding> + 's {
     let name = &node.identity.name;
     let down = node.monitored.iter().filter(|resource| resource.state == MonitoredState::Down);
-    // The alerts of its peers report an isolated node.
-    let isolation = node.condition(LinkFault::Isolated.name());
-    let reported =
-        down.filter(move |resource| resource.kind != MonitoredKind::Memory && Some(*resource) != isolation);
+    // `links` and `memory` report the others.
+    let tunnel = node.link_fault().filter(|fault| *fault != LinkFault::Flapping).map(LinkFault::name);
+    let reported = down.filter(move |resource| {
+        resource.kind != MonitoredKind::Memory
+            && Some(resource.name.as_str()) != tunnel
+            && !resource.name.contains(UNREACHABLE_PREFIX)
+    });
 
     reported.map(move |resource| {
         let subject = format!("{} {}@{name}", resource.kind.as_str(), resource.name);
@@ -305,12 +309,15 @@ fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl It
         // A maintenance or a reboot restarts the services of its host, but does not fill its disks.
         let is_service = matches!(kind, AlertKind::ExternalServiceDown | AlertKind::NodeCondition)
             && resource.name != crate::state::admission::DUPLICATE_AGENT;
-        let restarted =
-            node.interruption.as_deref().filter(|it| it.in_a_row == 1).map(interruptions::services_due_at);
-        let planned_until =
-            node.maintenance_until.map(|it| it.plus(SETTLE_TIME)).max(restarted).filter(|_| is_service);
+        let planned_until = services_planned_until(node).filter(|_| is_service);
         Condition::with_causes(alert, [leading_words(&resource.message)]).planned_until(planned_until).into()
     })
+}
+
+/// Returns the time until which a maintenance or a reboot explains the failing services of a host.
+pub(super) fn services_planned_until(node: &NodeRecord) -> Option<Timestamp> {
+    let restart = node.interruption.as_deref().filter(|it| it.in_a_row == 1);
+    node.maintenance_until.map(|it| it.plus(SETTLE_TIME)).max(restart.map(interruptions::services_due_at))
 }
 
 /// Returns the start of a message up to its first number or explanation, such as `nearly full`. It names the
@@ -337,7 +344,8 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let memory = state.jobs.values().filter_map(|record| super::memory::oom_kills(state, record, now));
     let troubles = lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts).chain(memory);
     let secrets = jobs.iter().filter_map(|it| super::rollouts::outdated_secrets(state, it, now));
-    let external = nodes().flat_map(|node| external_services_down(state, node));
+    let external =
+        nodes().flat_map(|node| external_services_down(state, node)).chain(super::links::findings(state));
     let tokens = state.tokens.values().filter_map(|token| super::tokens::expiring(token, now));
     let overdue = nodes().filter_map(|node| maintenance::overdue(node, now));
     let others = secrets.chain(external).chain(overdue).chain(interruptions::findings(state, now));

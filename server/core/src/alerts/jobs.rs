@@ -109,7 +109,8 @@ impl Evaluation<'_> {
 
     fn cause(&self, problem: &JobProblem) -> ObservedCause {
         let caused_by = explanation(self.state, self.record, problem, self.now)
-            .or_else(|| docker_outage(self.state, problem));
+            .or_else(|| docker_outage(self.state, problem))
+            .or_else(|| super::links::explanation(self.state, problem));
         ObservedCause { caused_by, ..ObservedCause::new(self.describe(problem), &problem.id) }
     }
 

@@ -7,6 +7,7 @@ pub mod conditions;
 pub mod hosts;
 mod interruptions;
 mod jobs;
+mod links;
 mod maintenance;
 mod memory;
 mod observed;

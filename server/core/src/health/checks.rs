@@ -7,7 +7,7 @@ use proto::model::{AlertKind, CheckResult, TaskStatus};
 use proto::time::Timestamp;
 use proto::view::Health;
 
-use super::{JobProblem, KILLED_WORKERS, task_label};
+use super::{JobProblem, KILLED_WORKERS, NETWORK, task_label};
 use crate::state::{Alloc, JobRecord, State};
 
 /// A service with repeated OOM kills is healthy again after this time without one.
@@ -59,7 +59,7 @@ pub(super) fn link_faults(state: &State, record: &JobRecord) -> Vec<JobProblem> 
         let (fault, node) = (state.link_fault_of(record, alloc)?, state.nodes.get(&alloc.node)?);
         let text = format!("{} may be unreachable: {}", alloc.name(), fault.describe(&node.identity.name));
         let since = node.condition(fault.name()).map(|condition| condition.since);
-        Some(JobProblem::new(Health::Unknown, since, text).of(alloc, None, "network"))
+        Some(JobProblem::new(Health::Unknown, since, text).of(alloc, None, NETWORK))
     };
 
     let allocs = state.nodes.with_link_fault().flat_map(|node| state.allocs_on(node));

@@ -43,6 +43,9 @@ pub(crate) const DOCKER_DAEMON: &str = "Docker daemon";
 /// The end of the ID of a problem whose cause is repeated OOM kills in a task that keeps running.
 pub(crate) const KILLED_WORKERS: &str = "killed workers";
 
+/// The end of the ID of a problem whose cause is a fault of a node's links.
+pub(crate) const NETWORK: &str = "network";
+
 /// The maximum number of causes listed in one line. The rest are only counted.
 const CAUSES_SHOWN: usize = 2;
 

@@ -14,7 +14,7 @@ use super::filter::cache::FeasibilityCache;
 use super::reconcile::{GroupDiff, SlotRequest};
 use super::score::Candidates;
 use super::score::load::DepartingLoad;
-use super::score::start_failures::StartFailures;
+use super::score::penalties::Penalties;
 use crate::state::{JobRecord, MoveCause, RolloutStep, State, VersionRecord, reruns_after_move};
 
 /// The number of allocations of a group that need room, and the version that they receive.
@@ -115,7 +115,7 @@ pub(super) fn whole_job(
     if cause == MoveCause::StartFailure {
         // Each node is tried once, so a failure that affects all nodes does not keep the job moving.
         let requests = current.job.groups.keys().filter_map(|name| Request::new(state, record, name, cache));
-        let failed = requests.flat_map(|request| StartFailures::of(state, &request).into_nodes());
+        let failed = requests.flat_map(|request| Penalties::for_start_failures(state, &request).into_nodes());
         whole.impaired.extend(failed.chain(record.node));
     }
     Some(whole)

@@ -88,7 +88,7 @@ pub use members::{Authority, OperatorToken, Revocation};
 pub use node_slots::NodeSlots;
 pub use node_table::{FittingNode, Load, NodeTable, Row, RowIndex, Score, Utilization};
 pub use nodes::{ALLOCS_PER_NODE, Nodes};
-pub use observation::{FLAP_WINDOW, LinkFault, NO_PROGRESS, Observation, WatchdogStep};
+pub use observation::{FLAP_WINDOW, LinkFault, LinkReport, NO_PROGRESS, Observation, WatchdogStep};
 pub use oom::OomSeries;
 pub use plan::{
     DecidingScore, PlaceReason, Plan, PlanItem, PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep,

@@ -1,10 +1,12 @@
 //! The facts about an allocation that its own agent does not report.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::catalog::UNREACHABLE_PREFIX;
 use proto::ids::{AllocId, NodeId};
 use proto::ingress::{CopyState, Verdict};
-use proto::model::{CheckResult, JobType, OnLoss};
+use proto::model::{CheckResult, JobType, MonitoredResource, OnLoss};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -16,18 +18,33 @@ pub const NO_PROGRESS: &str = "no-progress";
 /// A node that is lost again within this time after its return has not recovered in between.
 pub const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
-/// The reason why clients may not reach the tasks of a node that is up. Such a node is the last choice for new
-/// allocations, and its stateless services move. It blocks no start, because a database there has no other place.
+/// The reason why clients may not reach the tasks of a node that is up. It blocks no start, because a database there has
+/// no other place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkFault {
     /// The node is lost again and again.
     Flapping,
     /// Most of its peers cannot reach its tunnel port.
     Isolated,
+    /// Some of its peers cannot reach its tunnel port. Either end may have the fault.
+    Partitioned,
+}
+
+/// A peer's report that it cannot reach the tunnel port of a node.
+#[derive(Clone, Copy, Debug)]
+pub struct LinkReport<'s> {
+    pub peer: &'s NodeRecord,
+    pub condition: &'s MonitoredResource,
 }
 
 impl LinkFault {
-    pub const ALL: [Self; 2] = [Self::Flapping, Self::Isolated];
+    pub const ALL: [Self; 3] = [Self::Flapping, Self::Isolated, Self::Partitioned];
+
+    /// Returns whether the node is the last choice for new allocations, and its stateless services move.
+    #[must_use]
+    pub const fn moves_work(self) -> bool {
+        matches!(self, Self::Flapping | Self::Isolated)
+    }
 
     /// Returns the name of the node condition.
     #[must_use]
@@ -35,6 +52,7 @@ impl LinkFault {
         match self {
             Self::Flapping => "flapping",
             Self::Isolated => "isolated",
+            Self::Partitioned => "partitioned",
         }
     }
 
@@ -43,6 +61,7 @@ impl LinkFault {
         match self {
             Self::Flapping => format!("node {node} is lost repeatedly; check its network and its load"),
             Self::Isolated => format!("the other nodes cannot reach the services on {node}"),
+            Self::Partitioned => format!("some nodes cannot reach the services on {node}"),
         }
     }
 }
@@ -55,6 +74,20 @@ impl NodeRecord {
 }
 
 impl State {
+    /// Returns the reports of all peers, also of lost ones, by the name of the node that they cannot reach.
+    #[must_use]
+    pub fn link_reports(&self) -> BTreeMap<&str, Vec<LinkReport<'_>>> {
+        let mut reports = BTreeMap::<_, Vec<_>>::new();
+        for peer in self.nodes.values() {
+            for condition in peer.monitored.iter() {
+                if let Some((_, name)) = condition.name.split_once(UNREACHABLE_PREFIX) {
+                    reports.entry(name).or_default().push(LinkReport { peer, condition });
+                }
+            }
+        }
+        reports
+    }
+
     /// Returns the fault of an allocation's node, if it may affect the allocation's clients.
     #[must_use]
     pub fn link_fault_of(&self, record: &JobRecord, alloc: &Alloc) -> Option<LinkFault> {
@@ -71,7 +104,7 @@ impl State {
         let has_static_port = || {
             record.spec_of(alloc).is_some_and(|spec| spec.ports.values().any(|port| port.number.is_some()))
         };
-        self.link_fault_of(record, alloc).is_some() && !has_static_port()
+        self.link_fault_of(record, alloc).is_some_and(LinkFault::moves_work) && !has_static_port()
     }
 }
 

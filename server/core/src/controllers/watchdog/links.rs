@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::catalog::UNREACHABLE_PREFIX;
 use proto::ids::NodeId;
 
 use super::Pass;
@@ -14,19 +13,21 @@ const FLAPPING_LOSSES: u8 = 3;
 /// The report of a single peer does not show which end has the fault.
 const MIN_WITNESSES: usize = 2;
 
-impl<'s> Pass<'s> {
+impl Pass<'_> {
     pub(super) fn watch_links(&mut self) {
         let nodes = &self.state.nodes;
-        let witnesses = self.witnesses();
+        let reports = self.state.link_reports();
+        let witnesses = |node: &NodeRecord| -> BTreeSet<NodeId> {
+            let peers =
+                reports.get(node.identity.name.as_str()).into_iter().flatten().map(|report| report.peer);
+            peers.filter(|peer| peer.is_up() && node.is_up()).map(|peer| peer.identity.id).collect()
+        };
 
         let mut faults = BTreeMap::new();
         for (id, node) in nodes.iter() {
             if node.losses >= FLAPPING_LOSSES && self.now.since(node.since) < FLAP_WINDOW {
                 faults.insert(*id, LinkFault::Flapping);
-            } else if witnesses
-                .get(node.identity.name.as_str())
-                .is_some_and(|peers| self.is_isolated(node, peers))
-            {
+            } else if self.is_isolated(node, &witnesses(node)) {
                 faults.insert(*id, LinkFault::Isolated);
             }
         }
@@ -37,31 +38,23 @@ impl<'s> Pass<'s> {
         }
 
         for (id, node) in nodes.iter() {
-            let fault = faults.get(id).copied();
+            let is_partitioned = witnesses(node).iter().any(|peer| !faults.contains_key(peer));
+            let fault = faults.get(id).copied().or(is_partitioned.then_some(LinkFault::Partitioned));
             if fault != node.link_fault() {
                 self.steps.push(WatchdogStep::SetLinkFault(*id, fault));
             }
         }
     }
 
-    /// Returns the peers that cannot reach a node, by the name of that node.
-    fn witnesses(&self) -> BTreeMap<&'s str, BTreeSet<NodeId>> {
-        let mut witnesses = BTreeMap::<_, BTreeSet<_>>::new();
-        for (id, peer) in self.state.nodes.iter().filter(|(_, peer)| peer.is_up()) {
-            for (_, name) in
-                peer.monitored.iter().filter_map(|condition| condition.name.split_once(UNREACHABLE_PREFIX))
-            {
-                witnesses.entry(name).or_default().insert(*id);
-            }
-        }
-        witnesses
-    }
-
     fn is_isolated(&self, node: &NodeRecord, witnesses: &BTreeSet<NodeId>) -> bool {
+        if witnesses.is_empty() {
+            return false;
+        }
+
         let peers = || self.state.nodes.iter().filter(|(id, peer)| peer.is_up() && **id != node.identity.id);
         // An idle node has no links.
         let linked = peers().filter(|(id, peer)| peer.alloc_count > 0 || witnesses.contains(id)).count();
 
-        node.is_up() && witnesses.len() >= MIN_WITNESSES.min(peers().count()) && witnesses.len() > linked / 2
+        witnesses.len() >= MIN_WITNESSES.min(peers().count()) && witnesses.len() > linked / 2
     }
 }

@@ -7,7 +7,7 @@ use proto::model::{
 };
 
 use super::*;
-use crate::alerts::conditions::node_lost;
+use crate::alerts::conditions::{SubjectStatus, evaluate_cluster, node_lost};
 use crate::health::health_interval;
 use crate::state::{Alloc, JobRecord, Kind, LinkFault, NO_PROGRESS};
 use crate::testing::{CLUSTER_EPOCH, World, job, node_identity};
@@ -195,26 +195,59 @@ fn slow_starter_leaves_a_flapping_node_and_serves_until_then() {
     assert_eq!(cluster.world.state.nodes.with_link_fault().count(), 0);
 }
 
+/// Lets the network process and the ingress of `peer` report that they cannot reach `nodes`.
+fn report_unreachable(world: &mut World, peer: u64, nodes: &[&str]) {
+    let (node, now) = (world.node(peer), world.state.now);
+    let generation = world.state.nodes.get(&node).expect("the node").generation;
+
+    let mut resources = Vec::new();
+    for target in nodes {
+        for process in ["", "ingress: "] {
+            let name = format!("{process}{}{target}", proto::catalog::UNREACHABLE_PREFIX);
+            let message = format!("cannot reach {target}");
+            resources.push(MonitoredResource::new(
+                MonitoredKind::Agent,
+                name,
+                MonitoredState::Down,
+                message,
+                now,
+            ));
+        }
+    }
+    world.apply(Kind::PutMonitored { node, generation, resources });
+}
+
+#[test]
+fn node_that_is_cut_off_in_both_directions_is_one_alert() {
+    let (mut cluster, _) = Cluster::start(site(1));
+    report_unreachable(&mut cluster.world, 0, &["n1", "n2"]);
+    report_unreachable(&mut cluster.world, 1, &["n0"]);
+    report_unreachable(&mut cluster.world, 2, &["n0"]);
+    cluster.run(20, |_| None);
+
+    let mut summaries = Vec::new();
+    for (_, status) in evaluate_cluster(&cluster.world.state, cluster.world.state.now) {
+        if let SubjectStatus::Firing(condition) = status
+            && condition.causes[0].caused_by.is_none()
+        {
+            summaries.push(condition.alert.summary);
+        }
+    }
+    assert_eq!(summaries, ["n1, n2 cannot reach n0"]);
+    assert_eq!(cluster.health(), Health::Healthy, "the service has moved to a node that works");
+}
+
 #[test]
 fn service_leaves_a_node_only_if_several_peers_cannot_reach_it() {
     let (mut cluster, old) = Cluster::start(site(1));
 
-    for (peer, is_kept) in [(1, true), (2, false)] {
-        let (node, state) = (cluster.world.node(peer), &cluster.world.state);
-        let generation = state.nodes.get(&node).expect("the node").generation;
-        let name = format!("{}n0", proto::catalog::UNREACHABLE_PREFIX);
-        let report = MonitoredResource::new(
-            MonitoredKind::Agent,
-            name,
-            MonitoredState::Down,
-            String::new(),
-            state.now,
-        );
-        cluster.world.apply(Kind::PutMonitored { node, generation, resources: vec![report] });
+    report_unreachable(&mut cluster.world, 1, &["n0"]);
+    cluster.run(10, |_| None);
+    assert_eq!((cluster.world.live("web"), cluster.health()), (vec![old], Health::Unknown));
 
-        cluster.run(10, |_| None);
-        assert_eq!(cluster.world.alloc(old).is_active(), is_kept);
-    }
+    report_unreachable(&mut cluster.world, 2, &["n0"]);
+    cluster.run(10, |_| None);
+    assert!(!cluster.world.alloc(old).is_active());
 
     cluster.world.put(job("other", 3));
     cluster.run(4, |_| None);

@@ -11,7 +11,7 @@ use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::filter::constraints::ConstraintViolation;
 use crate::scheduler::score::WEIGHT;
 use crate::scheduler::score::load::load_on;
-use crate::scheduler::score::start_failures::StartFailures;
+use crate::scheduler::score::penalties::Penalties;
 use crate::state::{Alloc, JobRecord, MoveCause, Obstacle, State};
 
 /// The scheduler's criteria that precede the load: the affinity and spread cost, and the number of other copies in
@@ -48,7 +48,7 @@ impl<'s> Unit<'s> {
         } else {
             (Request::new(state, record, group, cache)?, occupants(group).map(|it| vec![it]).collect())
         };
-        request.impaired.extend(StartFailures::of(state, &request).into_nodes());
+        request.impaired.extend(Penalties::for_start_failures(state, &request).into_nodes());
         let nodes: Vec<NodeId> = copies.iter().filter_map(|allocs| Some(allocs.first()?.node)).collect();
         let obstacle = state.move_obstacle(record, group);
         (!nodes.is_empty()).then_some(Self { state, request, copies, nodes, obstacle })

@@ -9,7 +9,7 @@ use super::{GroupDiff, SlotRequest};
 use crate::scheduler::filter::Request;
 use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::filter::constraints::ConstraintViolation;
-use crate::scheduler::score::start_failures;
+use crate::scheduler::score::penalties;
 use crate::state::{Alloc, JobRecord, MoveCause, RolloutReason, State, reruns_after_move};
 
 /// Restricts the placements in `diffs` to the job's node. If the job needs a node, sets `needs_node` in one diff
@@ -145,7 +145,7 @@ fn is_stuck(state: &State, record: &JobRecord, diff: &GroupDiff) -> bool {
     // A version that has never worked may fail everywhere. It tries each node once, unless that would interrupt
     // the allocations of an earlier version.
     let may_try = || {
-        state.age_of(current.at, state.now) < start_failures::MEMORY
+        state.age_of(current.at, state.now) < penalties::MEMORY
             && state.colocated_allocs(record).all(|alloc| alloc.created >= current.revision)
     };
     !record.stopped

@@ -4,8 +4,8 @@
 pub(super) mod binpack;
 pub(super) mod domain;
 pub(super) mod load;
+pub(super) mod penalties;
 pub(super) mod spread;
-pub(super) mod start_failures;
 mod strategy;
 pub(super) mod top_k;
 
@@ -20,8 +20,8 @@ use super::reconcile::SlotRequest;
 use crate::state::{Alloc, DecidingScore, RowIndex, RunnerUp, State};
 use domain::{Domain, Domains};
 use load::DepartingLoad;
+use penalties::Penalties;
 use spread::Spreads;
-use start_failures::StartFailures;
 use strategy::UsageScore;
 
 /// The feasible nodes for a group, grouped by spread values.
@@ -32,7 +32,7 @@ pub(super) struct Candidates<'s> {
     /// The number of the group's existing allocations, by row index. Empty if there are none.
     alloc_counts: Vec<u32>,
     usage: UsageScore,
-    start_failures: StartFailures,
+    penalties: Penalties,
     /// The number of nodes that were feasible for the first placement.
     pub(super) feasible: usize,
 }
@@ -40,7 +40,7 @@ pub(super) struct Candidates<'s> {
 /// A feasible node. The derived order is its rank within a domain; lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Choice {
-    /// See [`StartFailures`].
+    /// See [`Penalties`].
     penalty: u32,
     /// The negated affinity score, without the spread cost.
     affinity_cost: i64,
@@ -94,7 +94,7 @@ impl<'s> Candidates<'s> {
         let usage = UsageScore::new(state, departing, || {
             class_filter.as_ref().map_or_else(|| capacity.table.load(), |it| it.load(&capacity.table))
         });
-        let start_failures = StartFailures::of(state, request).with_link_faults(state);
+        let penalties = Penalties::for_start_failures(state, request).with_link_faults(state);
         let mut allowed = 0;
         let (simple, has_affinities) = (class_filter.is_none(), request.constraints.has_affinities());
         let may_skip = simple && !has_affinities && has_no_spread && !usage.has_adjustments();
@@ -107,7 +107,7 @@ impl<'s> Candidates<'s> {
                 if has_affinities { request.constraints.affinity(state, fit.class, fit.node) } else { 0 };
             let anti_affinity = alloc_counts.get(fit.row_index.index()).copied().unwrap_or(0);
             let choice = Choice {
-                penalty: start_failures.penalty(fit.node),
+                penalty: penalties.penalty(fit.node),
                 affinity_cost: -WEIGHT * affinity,
                 anti_affinity,
                 usage: usage.adjust(fit.node, fit.score),
@@ -125,7 +125,7 @@ impl<'s> Candidates<'s> {
         let domains: Vec<Domain> = domains.into_heaps().collect();
         domains.iter().for_each(|domain| spreads.add_feasible(&domain.values));
         let feasible = if simple { fitting } else { allowed };
-        Self { state, domains, spreads, alloc_counts, usage, start_failures, feasible }
+        Self { state, domains, spreads, alloc_counts, usage, penalties, feasible }
     }
 
     /// Chooses the best node for one slot and subtracts its resources. A required or preferred node is tried
@@ -146,7 +146,7 @@ impl<'s> Candidates<'s> {
         request.constraints.record_placement(self.state, best.node);
         let values = self.domains[domain].values.clone();
         self.spreads.take(&values);
-        let penalty = self.start_failures.record_attempt(best.node);
+        let penalty = self.penalties.record_attempt(best.node);
         if request.fits(best.row_index, capacity) {
             let usage =
                 self.usage.adjust(best.node, capacity.table.score(best.row_index, request.need, &self.usage));
@@ -210,7 +210,7 @@ impl<'s> Candidates<'s> {
         let affinity_cost = -WEIGHT * request.constraints.affinity(self.state, class, node);
         let anti_affinity = self.alloc_counts.get(row_index.index()).copied().unwrap_or(0);
         let usage = self.usage.adjust(node, capacity.table.score(row_index, request.need, &self.usage));
-        let penalty = self.start_failures.penalty(node);
+        let penalty = self.penalties.penalty(node);
         Some((number, Choice { penalty, affinity_cost, anti_affinity, usage, node, row_index }))
     }
 

@@ -1,4 +1,4 @@
-//! Ranks the nodes on which a group has recently failed to start below all others.
+//! Ranks the nodes on which a group has recently failed to start, and those with faulty links, below all others.
 //!
 //! They are not excluded, because the cause, such as a package upgrade or a registry outage, usually passes. Only
 //! a colocated job that leaves its node because of a start failure skips them.
@@ -10,7 +10,7 @@ use std::time::Duration;
 use proto::ids::{AllocId, NodeId};
 
 use crate::scheduler::filter::Request;
-use crate::state::{Alloc, State};
+use crate::state::{Alloc, LinkFault, State};
 
 /// How long a failure counts. Afterward the node is used again, so that the group does not stay unbalanced.
 pub(in crate::scheduler) const MEMORY: Duration = Duration::from_secs(3600);
@@ -18,11 +18,11 @@ pub(in crate::scheduler) const MEMORY: Duration = Duration::from_secs(3600);
 /// The penalty of each node with a start failure. The node that was tried longest ago has the lowest one, so
 /// that retries go through all nodes in turn.
 #[derive(Default)]
-pub(in crate::scheduler) struct StartFailures(BTreeMap<NodeId, u32>);
+pub(in crate::scheduler) struct Penalties(BTreeMap<NodeId, u32>);
 
-impl StartFailures {
+impl Penalties {
     /// Finds the nodes on which the requested specification failed to start and has not been healthy since.
-    pub(in crate::scheduler) fn of(state: &State, request: &Request) -> Self {
+    pub(in crate::scheduler) fn for_start_failures(state: &State, request: &Request) -> Self {
         let Some(record) = state.jobs.get(&request.job) else { return Self::default() };
         let alloc = |id: &AllocId| {
             state.allocs.get(*id).filter(|it| *it.group == request.group && request.version.has_spec_of(it))
@@ -50,7 +50,9 @@ impl StartFailures {
 
     /// Adds the nodes on which the group could start, but may not be reachable.
     pub(super) fn with_link_faults(mut self, state: &State) -> Self {
-        for node in state.nodes.with_link_fault() {
+        for node in
+            state.nodes.with_link_fault().filter(|node| node.link_fault().is_some_and(LinkFault::moves_work))
+        {
             self.0.entry(node.identity.id).or_insert(1);
         }
         self

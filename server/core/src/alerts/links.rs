@@ -1,0 +1,61 @@
+//! Reports a node that its peers cannot reach in one alert, however many of them notice it.
+
+use std::collections::BTreeSet;
+
+use proto::model::{AlertKind, MonitoredKind};
+
+use super::conditions::{Condition, Finding, MAX_LISTED, SubjectStatus, new_alert, services_planned_until};
+use crate::health::{JobProblem, NETWORK};
+use crate::state::{LinkFault, LinkReport, NodeRecord, State, list_some};
+
+fn subject_of(node: &NodeRecord) -> String {
+    format!("{} tunnel@{}", MonitoredKind::Agent.as_str(), node.identity.name)
+}
+
+/// Returns the subject of the node's alert if the problem is that clients may not reach that node.
+pub(super) fn explanation(state: &State, problem: &JobProblem) -> Option<String> {
+    let alloc = state.allocs.get(problem.alloc.filter(|_| problem.id.ends_with(NETWORK))?)?;
+    Some(subject_of(state.nodes.get(&alloc.node)?))
+}
+
+/// Returns a finding for each node that a peer cannot reach. The status is unknown while either end is lost.
+pub(super) fn findings(state: &State) -> impl Iterator<Item = Finding> {
+    let mut reports = state.link_reports();
+
+    state.nodes.values().filter(|node| !node.is_replaced()).filter_map(move |node| {
+        let mut reports = reports.remove(node.identity.name.as_str())?;
+        reports.retain(|report| report.peer.is_up() && node.is_up());
+
+        let unknown = || (subject_of(node), SubjectStatus::Unknown);
+        Some(unreachable(state, node, &reports).map_or_else(unknown, Finding::from))
+    })
+}
+
+fn unreachable(state: &State, node: &NodeRecord, reports: &[LinkReport<'_>]) -> Option<Condition> {
+    let first = reports.iter().min_by_key(|report| report.condition.since)?;
+    let mut peers: Vec<String> = reports.iter().map(|report| report.peer.identity.name.clone()).collect();
+    peers.sort_unstable();
+    peers.dedup();
+
+    let active = state.allocs_on(node).filter(|alloc| alloc.is_active());
+    let jobs: BTreeSet<String> = active.map(|alloc| format!("affects job {}", alloc.job)).collect();
+
+    let summary = format!("{} {}", list_some(&peers, MAX_LISTED), first.condition.message);
+    let mut alert = new_alert(AlertKind::NodeCondition, subject_of(node), first.condition.since, summary);
+    alert.node = Some(node.identity.name.clone());
+    alert.next = format!("minijob node status {}", first.peer.identity.name);
+    alert.details = jobs.into_iter().take(MAX_LISTED).collect();
+
+    let of_peers = reports.iter().map(|report| services_planned_until(report.peer)).min().flatten();
+    let mut condition = Condition::from(alert).planned_until(services_planned_until(node).max(of_peers));
+
+    // A node that is cut off in both directions reports all of its peers.
+    let is_isolated = |node: &NodeRecord| node.link_fault() == Some(LinkFault::Isolated);
+    if !is_isolated(node) && reports.iter().all(|report| is_isolated(report.peer)) {
+        for cause in &mut condition.causes {
+            cause.caused_by = Some(subject_of(first.peer));
+        }
+    }
+
+    Some(condition)
+}
