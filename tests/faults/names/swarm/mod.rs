@@ -63,12 +63,7 @@ fn stacks_behave_as_in_a_real_swarm() {
     let in_swarm = until(TIMEOUT, "the stacks run in Swarm", || observe(&cluster));
     println!("{in_swarm:#?}");
     exec(&cluster, "shop_db", "rm /data/*; echo kept >/data/marker").expect("the volume is writable");
-    for host in cluster.hosts.iter().rev() {
-        docker(&cluster, host, "docker swarm leave --force").expect("the node leaves");
-        // Docker removes its overlay networks later, and keeps those whose containers stop slowly.
-        let remove = "docker network ls --quiet --filter driver=overlay | xargs -r docker network rm";
-        until(TIMEOUT, "Swarm's networks are gone", || docker(&cluster, host, remove));
-    }
+    leave_swarm(&cluster);
 
     for (host, meta) in cluster.hosts.iter_mut().zip(["swarm_role=manager", "swarm_role=worker,zone=b"]) {
         host.environment.push(("MINIJOB_META".into(), meta.into()));
@@ -82,6 +77,20 @@ fn stacks_behave_as_in_a_real_swarm() {
     }
     assert_eq!(until(TIMEOUT, "the stacks run in minijob", || observe(&cluster)), in_swarm);
     assert_eq!(exec(&cluster, "shop_db", "cat /data/marker"), Ok(["kept".to_owned()].into()));
+}
+
+/// Removes the stacks first, because a node that leaves keeps the networks of its running containers forever.
+fn leave_swarm(cluster: &Cluster) {
+    let remove = format!("docker stack rm {}", STACKS.join(" "));
+    until(TIMEOUT, "the stacks are removed", || docker(cluster, &cluster.hosts[0], &remove));
+
+    for host in cluster.hosts.iter().rev() {
+        let is_empty = |list: &str| docker(cluster, host, &format!("! docker {list} --quiet | grep ."));
+
+        until(TIMEOUT, "Swarm's containers are gone", || is_empty("ps --all"));
+        docker(cluster, host, "docker swarm leave --force").expect("the node leaves");
+        until(TIMEOUT, "Swarm's networks are gone", || is_empty("network ls --filter driver=overlay"));
+    }
 }
 
 fn deploy_to_swarm(cluster: &Cluster) -> Result<String, String> {
