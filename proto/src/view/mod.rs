@@ -67,6 +67,7 @@ use crate::time::Timestamp;
 
 /// One page of a list.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "{T}List")]
 pub struct List<T> {
     /// The items, in the order documented for the request.
     pub items: Vec<T>,

@@ -8,6 +8,7 @@ mod config_file;
 mod disk_full;
 mod drain;
 mod fences;
+mod generated_client;
 mod hostile_input;
 mod membership;
 mod node_lost;

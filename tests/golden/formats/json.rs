@@ -1,7 +1,5 @@
 //! The formats that have a JSON Schema: the client API and the job file.
 
-use std::collections::BTreeMap;
-
 use proto::api::{self, Operation, Registry};
 use schemars::SchemaGenerator;
 use serde_json::Value;
@@ -42,21 +40,6 @@ fn describe(path: &str, schema: &Value, suffix: &str, lines: &mut Lines) {
     }
 }
 
-/// Names each list type after its items. The schema numbers them, so a new operation would rename the later ones.
-fn name_lists(lines: &Lines) -> Lines {
-    let lists = lines.iter().filter_map(|line| line.split_once(".items[]: "));
-    let items: BTreeMap<_, _> =
-        lists.filter(|(name, _)| name.trim_end_matches(char::is_numeric) == "List").collect();
-    let rename = |part: &str| {
-        let word = part.trim_end_matches(|c: char| !c.is_alphanumeric());
-        items.get(word).map_or_else(|| part.to_owned(), |item| part.replace(word, &format!("List<{item}>")))
-    };
-    lines
-        .iter()
-        .map(|line| line.split_inclusive(|c: char| !c.is_alphanumeric()).map(rename).collect())
-        .collect()
-}
-
 #[derive(Default)]
 struct Operations {
     generator: SchemaGenerator,
@@ -91,7 +74,7 @@ fn client_api_is_frozen() {
     for (name, schema) in all.generator.definitions() {
         describe(name, schema, "", &mut all.lines);
     }
-    assert_frozen("api", &name_lists(&all.lines));
+    assert_frozen("api", &all.lines);
 }
 
 #[test]

@@ -33,6 +33,9 @@ fn document() -> Value {
     }
     let mut schemas = responses.take_definitions(true);
     schemas.extend(requests.take_definitions(true));
+    let schemas: Map<String, Value> =
+        schemas.into_iter().flat_map(|(name, schema)| split_enum(name, schema)).collect();
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -50,6 +53,40 @@ fn document() -> Value {
     })
 }
 
+/// Rewrites the schema of an enum in the form that client generators support: one `enum` of all variants without data, and
+/// a named schema for each other variant. Returns any other schema unchanged.
+fn split_enum(name: String, mut schema: Value) -> Vec<(String, Value)> {
+    let Some(Value::Array(variants)) = schema.get("oneOf").cloned() else { return vec![(name, schema)] };
+
+    let mut description = schema["description"].as_str().unwrap_or_default().to_owned();
+    let mut words = Vec::new();
+    let mut parts = Vec::new();
+    for variant in variants {
+        if let Some(word) = variant["const"].as_str() {
+            description.extend(variant["description"].as_str().map(|text| format!("\n- `{word}`: {text}")));
+            words.push(json!(word));
+        } else if let Some(undocumented) = variant["enum"].as_array() {
+            words.extend_from_slice(undocumented);
+        } else {
+            let tag = variant["required"][0].as_str().unwrap_or_default();
+            parts.push((format!("{name}{}", pascal_case(tag)), variant));
+        }
+    }
+
+    let strings = json!({ "type": "string", "enum": words, "description": description });
+    if parts.is_empty() {
+        return vec![(name, strings)];
+    }
+    if !words.is_empty() {
+        parts.push((format!("{name}Name"), strings));
+    }
+
+    schema["oneOf"] =
+        parts.iter().map(|(part, _)| json!({ "$ref": format!("#/components/schemas/{part}") })).collect();
+    parts.push((name, schema));
+    parts
+}
+
 fn operation(
     endpoint: &Endpoint,
     requests: &mut SchemaGenerator,
@@ -58,13 +95,17 @@ fn operation(
 ) -> Value {
     let mut parameters: Vec<Value> = path_params(endpoint.path).map(in_path).collect();
     parameters.extend(query_params(endpoint));
+    let failure =
+        json!({ "description": "an error", "content": { "application/json": { "schema": error } } });
+
     let mut operation = json!({
         "operationId": operation_id(endpoint),
         "summary": endpoint.summary,
         "parameters": parameters,
         "responses": {
             "200": { "description": endpoint.summary, "content": content(&endpoint.response, responses) },
-            "default": { "description": "an error", "content": { "application/json": { "schema": error } } },
+            "4XX": failure,
+            "5XX": failure,
         },
     });
     if let Some(body) = endpoint.body {
@@ -118,12 +159,15 @@ fn in_query(name: &str, field: &Value) -> Value {
 
 /// Derives an operation ID such as `getJobsNameHistory` from the method and path.
 fn operation_id(endpoint: &Endpoint) -> String {
-    let words = endpoint.path.trim_start_matches("/v1").split(|c: char| !c.is_ascii_alphanumeric());
-    let mut id = endpoint.method.to_owned();
-    for word in words {
+    format!("{}{}", endpoint.method, pascal_case(endpoint.path.trim_start_matches("/v1")))
+}
+
+fn pascal_case(text: &str) -> String {
+    let mut joined = String::new();
+    for word in text.split(|c: char| !c.is_ascii_alphanumeric()) {
         let mut chars = word.chars();
-        id.extend(chars.next().map(|first| first.to_ascii_uppercase()));
-        id.push_str(chars.as_str());
+        joined.extend(chars.next().map(|first| first.to_ascii_uppercase()));
+        joined.push_str(chars.as_str());
     }
-    id
+    joined
 }

@@ -14,7 +14,7 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 
 /// Whether this server can serve requests.
 #[derive(Debug, Serialize, schemars::JsonSchema)]
-pub(crate) struct Health {
+pub(crate) struct ServerHealth {
     /// `ok` or `no_leader`.
     status: &'static str,
     /// Whether this server is the leader.
@@ -27,7 +27,7 @@ pub(crate) async fn health(State(context): State<Context>) -> Response {
     let has_leader = leadership.has_leader();
     let (status, word) =
         if has_leader { (StatusCode::OK, "ok") } else { (StatusCode::SERVICE_UNAVAILABLE, "no_leader") };
-    (status, Json(Health { status: word, leader: leadership.is_leader })).into_response()
+    (status, Json(ServerHealth { status: word, leader: leadership.is_leader })).into_response()
 }
 
 pub(crate) async fn metrics(

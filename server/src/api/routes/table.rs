@@ -64,7 +64,7 @@ pub(in crate::api) fn endpoints() -> impl Iterator<Item = Endpoint> {
         },
         Endpoint {
             summary: "Check that the cluster has a leader (no token required)",
-            response: ResponseBody::Json(SchemaGenerator::subschema_for::<probes::Health>),
+            response: ResponseBody::Json(SchemaGenerator::subschema_for::<probes::ServerHealth>),
             ..Endpoint::new("get", "/health", Public, LocalRead, probes::health)
         },
         Endpoint {

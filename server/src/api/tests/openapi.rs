@@ -66,6 +66,10 @@ async fn document_is_valid_openapi() {
             assert!(document.pointer(pointer).is_some(), "{at}: {target} is not there");
         }
     });
+    for name in document["components"]["schemas"].as_object().expect("schemas").keys() {
+        assert!(!name.ends_with(char::is_numeric), "{name} is numbered, because two types have its name");
+    }
+
     let mut ids = BTreeSet::new();
     for (path, methods) in document["paths"].as_object().expect("paths") {
         for (method, operation) in methods.as_object().expect("methods") {
