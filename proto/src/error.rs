@@ -54,7 +54,9 @@ kinds! {
     Conflict = "conflict", fn conflict, http 409, grpc Aborted, exit 1;
     /// The request is valid but not allowed in the current state.
     Refused = "refused", fn refused, http 422, grpc FailedPrecondition, exit 1;
-    /// The token is missing, invalid or lacks the required permission.
+    /// The token is missing, unknown or expired.
+    Unauthenticated = "unauthenticated", fn unauthenticated, http 401, grpc Unauthenticated, exit 5;
+    /// The caller lacks the required permission.
     Forbidden = "forbidden", fn forbidden, http 403, grpc PermissionDenied, exit 5;
     /// Another server is the leader.
     NotLeader = "not_leader", fn not_leader, http 421, grpc Unavailable, exit 4;
@@ -64,6 +66,14 @@ kinds! {
     TooLarge = "too_large", fn too_large, http 413, grpc ResourceExhausted, exit 2;
     /// A bug in minijob.
     Internal = "internal", fn internal, http 500, grpc Internal, exit 1;
+}
+
+impl Kind {
+    /// Returns whether the request has failed authentication or authorization.
+    #[must_use]
+    pub const fn is_denial(self) -> bool {
+        matches!(self, Self::Unauthenticated | Self::Forbidden)
+    }
 }
 
 /// An API error. The format is the same on every transport.
@@ -140,7 +150,8 @@ impl From<&tonic::Status> for Error {
         let kind = match status.code() {
             tonic::Code::InvalidArgument => Kind::Invalid,
             tonic::Code::NotFound => Kind::NotFound,
-            tonic::Code::PermissionDenied | tonic::Code::Unauthenticated => Kind::Forbidden,
+            tonic::Code::PermissionDenied => Kind::Forbidden,
+            tonic::Code::Unauthenticated => Kind::Unauthenticated,
             tonic::Code::OutOfRange | tonic::Code::ResourceExhausted => Kind::TooLarge,
             tonic::Code::Unavailable | tonic::Code::DeadlineExceeded | tonic::Code::Cancelled => {
                 Kind::Unavailable

@@ -17,7 +17,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use pki::purpose;
 use pki::tls::{Credentials, ExpectedServer, KeyConnector, Keys, with_explanation};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::key::ClusterKey;
 use proto::time::boottime;
 use proto::wire::MESSAGE_BYTES;
@@ -112,7 +112,7 @@ impl Servers {
     /// servers of that context.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] if an address, the token, the token file or the CA file is invalid.
+    /// `Kind::Invalid` if an address, the token, the token file or the CA file is invalid.
     pub fn new(global: &Global) -> Result<Self, Error> {
         let given = global.addr();
         let context = global.resolved_context.as_ref().filter(|_| given.is_none());
@@ -186,7 +186,7 @@ impl Servers {
     /// Sends a read request to each server in turn until one responds.
     ///
     /// # Errors
-    /// The first definitive error from a server, or [`Kind::Unavailable`] if no server is reachable or the
+    /// The first definitive error from a server, or `Kind::Unavailable` if no server is reachable or the
     /// cluster has had no leader for [`ELECTION_TIMEOUT`].
     pub async fn call<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Error>
     where
@@ -316,7 +316,7 @@ impl Servers {
 
     /// Adds a hint to a permission error. Only the client knows where the token came from.
     fn with_token_hint(&self, error: Error) -> Error {
-        if error.kind != Kind::Forbidden {
+        if !error.kind.is_denial() {
             return error;
         }
         let hint = match &self.token {

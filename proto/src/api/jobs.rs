@@ -55,11 +55,14 @@ operations! {
 
     /// Submit the jobs of a job file
     PutJobFile -> List<PutItem>, Needs(Submit), LeaderWrite, post "/v1/jobs" {
+        query { namespace: String }
         body + request_id {
             /// The job file's text.
             job_file: String,
             /// The file name to use in error messages.
             file: Option<String>,
+            /// The values of the variables that the file declares.
+            #[serde(default)] variables: BTreeMap<String, String>,
             #[serde(default)] message: String,
             expected_version: Option<JobVersion>,
             /// Deploys the images that the tags now refer to in their registries.
@@ -79,11 +82,14 @@ operations! {
 
     /// Show what submitting a job file would change
     PlanJobFile -> List<Plan>, Needs(Submit), LeaderRead, post "/v1/plan" {
+        query { namespace: String }
         body {
             /// The job file's text.
             job_file: String,
             /// The file name to use in error messages.
             file: Option<String>,
+            /// The values of the variables that the file declares.
+            #[serde(default)] variables: BTreeMap<String, String>,
             /// Previews a submission with `pull`.
             #[serde(default)] pull: bool,
         }

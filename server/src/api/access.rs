@@ -40,7 +40,7 @@ pub(super) async fn guard(
     let response = dispatch(&context, access, mode, request, next, &mut attempt).await;
     let has_ended = |it: &Credential| it.session_expires_at.is_some() && it.caller(&context.cluster).is_err();
     let response = response.unwrap_or_else(|error| match page {
-        Some(page) if error.kind == Kind::Forbidden && attempt.credential.as_ref().is_some_and(has_ended) => {
+        Some(page) if error.kind.is_denial() && attempt.credential.as_ref().is_some_and(has_ended) => {
             to_login(&page)
         }
         Some(_) => error_page(&context, error),
@@ -162,7 +162,9 @@ async fn serve_client(
         check_body(request)?;
         admit(gate.as_ref(), &limits.clients, &caller.owner())
     };
-    forward::take_stale(&mut request);
+    if !is_write {
+        forward::take_stale(&mut request);
+    }
     let (budget, owner) = match credential.caller(&context.cluster) {
         Ok(caller) => {
             accept(&caller, &request)?;

@@ -10,7 +10,7 @@ use pki::Member;
 use pki::tls::{AcceptError, Peer};
 use proto::api::cluster::AppendAudit;
 use proto::api::grpc::{PATH_PREFIX, Prepared};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::view::{AuditEntry, AuditResult};
 use server_core::state::Kind;
 use tokio::time::{sleep, timeout};
@@ -51,7 +51,7 @@ impl Attempt {
     pub(super) fn record_if_denied(self, cluster: &Cluster, response: &Response) {
         let status = response.extensions().get::<tonic::Status>();
         let error = status.map(Error::from).or_else(|| response.extensions().get().cloned());
-        let Some(error) = error.filter(|error| error.kind == ErrorKind::Forbidden) else { return };
+        let Some(error) = error.filter(|error| error.kind.is_denial()) else { return };
         let mut message = error.message;
         let (name, source) = match self.credential {
             Some(credential) => {

@@ -38,14 +38,14 @@ impl Credential {
     /// Reads the bearer token from the `Authorization` header.
     ///
     /// # Errors
-    /// `forbidden` if the header is missing.
+    /// `unauthenticated` if the header is missing.
     pub(super) fn bearer(
         context: &Context,
         headers: &HeaderMap,
         source: Option<IpAddr>,
     ) -> Result<Self, Error> {
         let value = headers.get(header::AUTHORIZATION).ok_or_else(|| {
-            Error::forbidden("a token is required").hint(
+            Error::unauthenticated("a token is required").hint(
                 "on a server, run the command with sudo; elsewhere, pass the token with --token or MINIJOB_TOKEN, or over HTTP in the header `Authorization: Bearer TOKEN`; the token `admin` is in the file `token` in a server's data directory",
             )
         })?;
@@ -71,7 +71,7 @@ impl Credential {
     /// Looks the credential up in this server's current state.
     ///
     /// # Errors
-    /// `forbidden` if the token is unknown, revoked, rotated or expired, or if its session has expired.
+    /// `unauthenticated` if the token is unknown, revoked, rotated or expired, or `forbidden` if its session has ended.
     pub(super) fn caller(&self, cluster: &Cluster) -> Result<Caller, Error> {
         if self.session_expires_at.is_some_and(|at| at <= cluster.now()) {
             return Err(login_required("the session has expired"));
@@ -79,7 +79,7 @@ impl Credential {
         let admin = || Ok(Caller { source: self.source, ..Caller::admin() });
         // The key is enough to become a server, so it already allows everything.
         let Some(hash) = &self.hash else { return admin() };
-        let forbidden = |message: &str, hint: &str| Err(Error::forbidden(message).hint(hint));
+        let unauthenticated = |message: &str, hint: &str| Err(Error::unauthenticated(message).hint(hint));
         let state = cluster.snapshot();
         if self.session_expires_at.is_some_and(|at| state.is_logged_out(hash, at.0)) {
             return Err(login_required("the session was logged out"));
@@ -92,7 +92,7 @@ impl Credential {
                     true => "it was rotated, so use its new secret".to_owned(),
                     false => format!("an admin can renew it with `minijob token rotate {}`", spec.name),
                 };
-                return forbidden(&message, &hint);
+                return unauthenticated(&message, &hint);
             }
             let caller = Caller::token(&spec.name, spec.role, spec.scopes.clone());
             return Ok(Caller { source: self.source, ..caller });
@@ -104,11 +104,11 @@ impl Credential {
         }
         let message = "the token is not valid for this cluster";
         if is_rotated && !self.has_prefix {
-            return forbidden(
+            return unauthenticated(
                 &format!("{message}: the initial token has been rotated"),
                 "get the new token from the person who ran `minijob operator token rotate`, or run that command with --key-file to create another",
             );
         }
-        forbidden(message, "check that it belongs to this cluster and has not been revoked")
+        unauthenticated(message, "check that it belongs to this cluster and has not been revoked")
     }
 }

@@ -26,8 +26,8 @@ use std::sync::Arc;
 
 use axum::extract::{DefaultBodyLimit, State};
 use axum::handler::Handler as _;
-use axum::http::{Method, Uri};
-use axum::response::Response;
+use axum::http::{Method, StatusCode, Uri};
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::post_service;
 use axum::{Router, middleware};
 use pki::tls::Credentials;
@@ -145,7 +145,9 @@ async fn unlisted_path(State(context): State<Context>, method: Method, uri: Uri)
 async fn unlisted_method(method: Method, uri: Uri) -> Response {
     let path: String = uri.path().chars().take(200).collect();
     let error = Error::invalid(format!("method {method} is not supported for `{path}`"));
-    access::error_response(false, error)
+
+    // The router adds the header `Allow`.
+    (StatusCode::METHOD_NOT_ALLOWED, access::error_response(false, error)).into_response()
 }
 
 /// Returns the HTTP method and the path of every route, and whether it has the query parameter `namespace`.

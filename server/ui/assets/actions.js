@@ -3,7 +3,7 @@
 // Sends a request with the session's CSRF token. Returns the response, or throws an error with the server's message.
 export async function api(method, url, body = {}) {
   const headers = { "Content-Type": "application/json", "Minijob-Csrf": localStorage.getItem("csrf") ?? "" };
-  const response = await fetch(url, { method, headers, body: JSON.stringify(body) }).catch(() => {
+  const response = await fetch(url, { method, headers, body: method === "POST" ? JSON.stringify(body) : null }).catch(() => {
     throw new Error("The server did not respond. The request may or may not have been carried out.");
   });
   if (response.ok) return response;

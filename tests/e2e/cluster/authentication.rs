@@ -34,7 +34,7 @@ fn all_endpoints_except_health_require_the_token() {
     };
     assert_eq!(status("/health", &[]), "200");
     for path in ["/metrics", "/v1/jobs", "/v1/nodes", "/v1/events", "/v1/jobs/secretive", "/nowhere"] {
-        assert_eq!(status(path, &[]), "403", "{path}");
+        assert_eq!(status(path, &[]), "401", "{path}");
     }
     let bearer = format!("Authorization: Bearer {}", cluster.token());
     assert_eq!(status("/v1/jobs", &["-H", &bearer]), "200");

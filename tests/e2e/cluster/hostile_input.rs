@@ -47,7 +47,7 @@ fn oversized_body_is_rejected_early() {
         let token = format!("Authorization: Bearer {}\r\n", cluster.token());
         for (bearer, length) in [(&*token, true), (&token, false), ("", true), ("", false)] {
             let (sent, answer) = send_gigabyte(cluster.addr(), bearer, length);
-            let expected = if bearer.is_empty() { " 403 " } else { " 413 " };
+            let expected = if bearer.is_empty() { " 401 " } else { " 413 " };
             // Most of the bytes that were sent are still in the socket buffers.
             assert!(sent < 32 << 20, "{sent} bytes were accepted");
             assert!(answer.is_empty() || answer.contains(expected), "{answer}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pki::files::PkiDir;
 use pki::tls::Credentials;
 use proto::api::cluster::ListServers;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::Liveness;
 use proto::time::boottime;
 use proto::view::{NodeView, ServerView};
@@ -89,14 +89,14 @@ impl Probe {
     /// Waits until the node is up, or until it is clear that the local server is still waiting for its peers.
     ///
     /// # Errors
-    /// [`Kind::Unavailable`] if the services are not up within [`START_TIMEOUT`].
+    /// `Kind::Unavailable` if the services are not up within [`START_TIMEOUT`].
     pub async fn wait(&self) -> Result<Readiness, Error> {
         let start = boottime();
         loop {
             let last = match self.is_node_up().await {
                 Ok(is_up) if is_up || !self.needs_node => return Ok(Readiness::Up),
                 Ok(_) => format!("node {} is not up", self.node),
-                Err(error) if error.kind == Kind::Forbidden => return Ok(Readiness::Unknown),
+                Err(error) if error.kind.is_denial() => return Ok(Readiness::Unknown),
                 Err(error) => error.message,
             };
             let waited = boottime().since(start);

@@ -6,7 +6,7 @@ use proto::api::jobs::{GetJob, ImageUpdate, ListJobs, PutJob, PutJobFile, StopJo
 use proto::api::{Capability, EncodedJob};
 use proto::error::Error;
 use proto::ids::{JobKey, RequestId};
-use proto::model::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Job};
+use proto::model::{DEFAULT_PRIORITY, Job};
 use proto::view::{JobList, JobStatus, List, PutItem, WriteResult};
 use server_core::scheduler::DataSearch;
 use server_core::scheduler::check_canaries;
@@ -15,7 +15,7 @@ use server_core::state::{JobRecord, Kind};
 use super::blocking::run_blocking;
 use super::images::{ImageReport, pin_images};
 use super::stats::add_progress;
-use super::{Call, Caller, Handler, namespaces, resolve, secrets, wait_for};
+use super::{Call, Caller, Handler, JobFile, namespaces, resolve, secrets, wait_for};
 use crate::api::views;
 use crate::cluster::Cluster;
 
@@ -34,7 +34,13 @@ impl Handler for PutJob {
 /// Validates all jobs of a file, then submits them one by one.
 impl Handler for PutJobFile {
     async fn handle(self, call: Call<'_>) -> Result<List<PutItem>, Error> {
-        let mut jobs = parse_jobs(call.caller, self.file, self.job_file).await?;
+        let file = JobFile {
+            text: self.job_file,
+            name: self.file,
+            namespace: self.namespace,
+            variables: self.variables,
+        };
+        let mut jobs = file.parse(call.caller).await?;
         for job in &mut jobs {
             // A file cannot state an origin, and an edit must not remove the job from its job set.
             let state = call.cluster.snapshot();
@@ -107,27 +113,6 @@ async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
     Ok(with_placement(cluster, &key, WriteResult { unpinned_images, image_notes, warnings, ..result }).await)
 }
 
-/// Parses and validates a job file. `file` is the name shown in errors. Moves the jobs from the default namespace
-/// to that of the caller, as the CLI does.
-///
-/// # Errors
-/// `invalid` with the errors of the file, or `forbidden` if the caller may not submit one of its jobs.
-pub async fn parse_jobs(caller: &Caller, file: Option<String>, text: String) -> Result<Vec<Job>, Error> {
-    let namespace = caller.namespace("").ok();
-    let parse = move || {
-        let inputs = jobspec::yaml::Inputs { namespace: namespace.as_deref(), ..Default::default() };
-        Ok(jobspec::jobfile::read(file.as_deref().unwrap_or("job file"), &text, &inputs).jobs?)
-    };
-    let mut jobs = run_blocking(caller, parse).await?;
-    for job in &mut jobs {
-        if job.key.namespace == DEFAULT_NAMESPACE {
-            job.key.namespace = caller.namespace("")?;
-        }
-        authorize_job(caller, job)?;
-    }
-    Ok(jobs)
-}
-
 /// Adds the placement to `result`, after waiting up to `PLACEMENT_WAIT` for the scheduler. There is none if a newer
 /// version has been submitted since.
 pub(super) async fn with_placement(cluster: &Cluster, key: &JobKey, mut result: WriteResult) -> WriteResult {
@@ -157,7 +142,7 @@ pub async fn check_job(caller: &Caller, mut job: Job) -> Result<Job, Error> {
 ///
 /// # Errors
 /// `forbidden`.
-fn authorize_job(caller: &Caller, job: &Job) -> Result<(), Error> {
+pub(super) fn authorize_job(caller: &Caller, job: &Job) -> Result<(), Error> {
     caller.require_job(Capability::Submit, &job.key)?;
     // The status of a dependent job shows the state of its dependencies.
     for other in job.groups.values().flat_map(|group| &group.depends_on).filter_map(|it| it.job.as_ref()) {

@@ -17,7 +17,8 @@ use server_core::state::passwords::unredact;
 
 use super::blocking::run_blocking;
 use super::images::{pin_images, renew_images};
-use super::jobs::{check_job, check_priority, parse_jobs, with_placement};
+use super::job_file::JobFile;
+use super::jobs::{check_job, check_priority, with_placement};
 use super::{Call, Caller, Handler, resolve};
 use crate::api::views;
 
@@ -186,7 +187,13 @@ impl Handler for PlanJob {
 impl Handler for PlanJobFile {
     async fn handle(self, call: Call<'_>) -> Result<List<Plan>, Error> {
         let mut items = Vec::new();
-        let jobs = parse_jobs(call.caller, self.file, self.job_file).await?;
+        let file = JobFile {
+            text: self.job_file,
+            name: self.file,
+            namespace: self.namespace,
+            variables: self.variables,
+        };
+        let jobs = file.parse(call.caller).await?;
         let namespaces = super::namespaces::of_jobs(&jobs);
         for job in jobs {
             let images = ImageUpdate { pull: self.pull, ..ImageUpdate::default() };

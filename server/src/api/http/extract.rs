@@ -2,8 +2,9 @@
 //! ignored.
 
 use axum::body::Bytes;
-use axum::extract::{FromRequest, FromRequestParts as _, Path, Query, Request};
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::response::{IntoResponse as _, Response};
+use http::request::Parts;
 use http::{Method, Uri};
 use proto::api::Operation;
 use proto::error::Error;
@@ -25,17 +26,43 @@ impl<S: Send + Sync, O: Operation> FromRequest<S> for Decoded<O> {
         let Path(path) =
             Path::from_request_parts(&mut parts, state).await.map_err(|it| it.into_response())?;
         let query = query(&parts.uri).map_err(reject)?;
-        // Only a POST has fields in its body.
-        let body = if parts.method == Method::POST { body } else { axum::body::Body::empty() };
-        let body = Body::from_request(Request::from_parts(parts, body), state).await;
-        let (operation, id) = O::from_http(path, query, body.map_err(|error| reject(error.0))?.0);
+
+        let mut request = Request::from_parts(parts, body);
+        if request.method() != Method::POST {
+            refuse_body(std::mem::take(&mut request)).await.map_err(reject)?;
+        }
+        let Body(body) = Body::from_request(request, state).await.map_err(HttpError::into_response)?;
+
+        let (operation, id) = O::from_http(path, query, body);
         Ok(Self(operation, parse_request_id(id.as_deref()).map_err(reject)?))
     }
 }
 
-/// Parses the query string. An endpoint without query parameters, whose `T` has no fields, ignores it.
+/// Refuses all parameters, for an endpoint that is no operation.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NoParameters {}
+
+impl<S: Send + Sync> FromRequestParts<S> for NoParameters {
+    type Rejection = HttpError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, HttpError> {
+        Ok(query(&parts.uri)?)
+    }
+}
+
+/// Allows an empty object, which some clients send with every request.
+async fn refuse_body(request: Request) -> Result<(), Error> {
+    let method = request.method().clone();
+    if Body::<NoParameters>::from_request(request, &()).await.is_ok() {
+        return Ok(());
+    }
+
+    Err(Error::invalid(format!("a {method} request takes no body"))
+        .hint("put its parameters in the query string"))
+}
+
 fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Error> {
-    let uri = if size_of::<T>() == 0 { &Uri::default() } else { uri };
     Query::try_from_uri(uri).map(|Query(params)| params).map_err(|rejection| {
         let text = rejection.body_text();
         let reason = text.strip_prefix("Failed to deserialize query string: ").unwrap_or(&text);

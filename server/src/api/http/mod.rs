@@ -39,7 +39,7 @@ impl IntoResponse for HttpError {
         // The access middleware reads the error for the audit log.
         response.extensions_mut().insert(self.0);
         let headers = response.headers_mut();
-        if kind == Kind::Forbidden {
+        if kind == Kind::Unauthenticated {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if kind == Kind::Unavailable {

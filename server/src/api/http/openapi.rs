@@ -8,11 +8,12 @@ use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
+use super::extract::NoParameters;
 use crate::api::routes::{Endpoint, ResponseBody, endpoints};
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(document);
 
-pub(crate) async fn show() -> Json<Value> {
+pub(crate) async fn show(_: NoParameters) -> Json<Value> {
     Json(DOCUMENT.clone())
 }
 

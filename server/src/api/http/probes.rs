@@ -7,6 +7,7 @@ use http::{StatusCode, header};
 use serde::Serialize;
 
 use super::HttpError;
+use super::extract::NoParameters;
 use crate::api::Context;
 use crate::caller::Caller;
 
@@ -22,7 +23,7 @@ pub(crate) struct ServerHealth {
 }
 
 /// Reports `ok` as long as this server knows a leader, because it can then handle or forward writes.
-pub(crate) async fn health(State(context): State<Context>) -> Response {
+pub(crate) async fn health(State(context): State<Context>, _: NoParameters) -> Response {
     let leadership = context.cluster.leadership().borrow().clone();
     let has_leader = leadership.has_leader();
     let (status, word) =
@@ -33,6 +34,7 @@ pub(crate) async fn health(State(context): State<Context>) -> Response {
 pub(crate) async fn metrics(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
+    _: NoParameters,
 ) -> Result<Response, HttpError> {
     if caller.is_scoped() {
         let permission = "to read the metrics of all jobs, which needs a token without a scope";

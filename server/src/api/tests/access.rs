@@ -34,13 +34,13 @@ async fn only_health_endpoint_works_without_token() {
         for auth in wrong.iter().copied().chain([almost.as_str(), basic.as_str()]) {
             let head: Vec<&str> = [host, auth].into_iter().filter(|line| !line.is_empty()).collect();
             let response = rig.send(endpoint, &head, "").await;
-            assert_eq!(response.status, 403, "{endpoint} {auth}: {response:?}");
-            assert_eq!(response.json()["kind"], "forbidden");
+            assert_eq!(response.status, 401, "{endpoint} {auth}: {response:?}");
+            assert_eq!(response.json()["kind"], "unauthenticated");
             assert!(!response.body.contains("secret-job") && !response.body.contains(&rig.token));
             errors.insert(response.body);
         }
         let response = rig.send(endpoint, &[host, &rig.bearer()], "").await;
-        assert_ne!(response.status, 403, "{endpoint}: {response:?}");
+        assert!(![401, 403].contains(&response.status), "{endpoint}: {response:?}");
         assert!(!response.body.contains(&rig.token));
     }
     assert_eq!(errors.len(), 2, "errors depend only on whether a token was sent: {errors:?}");

@@ -12,7 +12,7 @@ async fn failed_writes_and_coalesced_denials_are_listed_without_tokens() {
     let revision = rig.cluster.snapshot().revision;
     for _ in 0..20 {
         let response = rig.send(&format!("GET /v1/jobs/{}", rig.token), &["Host: localhost"], "").await;
-        assert_eq!(response.status, 403);
+        assert_eq!(response.status, 401);
     }
     assert_eq!(rig.cluster.snapshot().revision, revision, "a denied request writes nothing by itself");
     rig.propose(Kind::Audit(rig.cluster.take_audit_batch())).await;

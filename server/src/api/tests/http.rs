@@ -262,3 +262,23 @@ async fn sse_resumes_after_last_event_id() {
     let (kinds, _) = read(&format!("Last-Event-ID: {id}\r\n"), "job_stopped").await;
     assert!(!kinds.contains(&"job_submitted".to_owned()), "{kinds:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn namespace_and_variables_of_a_submission_are_honored_or_refused() {
+    let rig = Rig::leading().await;
+    let file = "name: web\nvariables: {word: {default: a}}\ncommand: /bin/echo\nargs: ['${var.word}']\n";
+
+    for path in ["/v1/plan?namespace=staging", "/v1/jobs?namespace=staging"] {
+        for (body, status, text) in [
+            (json!({ "job_file": file, "variables": { "wrod": "b" } }), 400, "`wrod`"),
+            (json!({ "job_file": format!("{file}namespace: prod") }), 400, "`namespace: prod`"),
+            (json!({ "job_file": file, "variables": { "word": "chosen" } }), 200, "staging"),
+        ] {
+            let response = rig.post(path, &body).await;
+            assert!(response.status == status && response.body.contains(text), "{path}: {response:?}");
+        }
+    }
+
+    assert_eq!(rig.request("GET /v1/jobs/web").await.status, 404);
+    assert!(rig.request("GET /v1/jobs/web/export?namespace=staging").await.body.contains("chosen"));
+}

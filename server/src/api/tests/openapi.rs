@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use proto::api::Mode;
 use serde_json::Value;
 
 use super::rig::Rig;
@@ -46,7 +47,7 @@ async fn document_lists_exactly_the_routes() {
         for method in ["get", "post", "delete", "put", "patch"] {
             if methods.get(method).is_none() {
                 let response = rig.request(&request(method, path)).await;
-                assert!(response.status >= 400, "{method} {path} is not documented: {response:?}");
+                assert_eq!(response.status, 405, "{method} {path} is not documented: {response:?}");
             }
         }
     }
@@ -110,9 +111,34 @@ async fn documented_query_parameters_are_accepted() {
             let response = rig.request(&query).await;
             assert!(!response.body.contains("query string"), "{query}: {response:?}");
         }
-        if endpoint.path.starts_with("/v1/") && endpoint.method == "get" && !params.is_empty() {
-            let response = rig.request(&format!("{}?nonsense=1", request("get", endpoint.path))).await;
-            assert!(response.body.contains("unknown field `nonsense`"), "{}: {response:?}", endpoint.path);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_endpoint_refuses_the_parameters_that_it_does_not_document() {
+    let rig = Rig::leading().await;
+    let head = ["Host: localhost", "Content-Type: application/json", &rig.bearer()];
+
+    for endpoint in endpoints() {
+        let request = request(endpoint.method, &endpoint.path.replace("{id}", "1"));
+        let documented = query_params(&endpoint);
+        let stale = (endpoint.mode == Mode::LeaderWrite).then_some("stale");
+
+        for name in ["dry_run", "namespace"].into_iter().chain(stale) {
+            if documented.iter().all(|param| param["name"] != name) {
+                let response = rig.request(&format!("{request}?{name}=true")).await;
+                assert!(
+                    response.body.contains(&format!("unknown field `{name}`")),
+                    "{request}: {response:?}"
+                );
+            }
+        }
+
+        if endpoint.query.is_some() {
+            let response = rig.send(&request, &head, r#"{"dry_run": true}"#).await;
+            let expected =
+                if endpoint.method == "post" { "unknown field `dry_run`" } else { "takes no body" };
+            assert!(response.body.contains(expected), "{request}: {response:?}");
         }
     }
 }
@@ -123,6 +149,6 @@ async fn every_endpoint_rejects_unauthenticated_requests() {
     for endpoint in endpoints().filter(|endpoint| endpoint.path != "/health") {
         let request = request(endpoint.method, endpoint.path);
         let response = rig.send(&request, &["Host: localhost"], "").await;
-        assert_eq!(response.status, 403, "{request}: {response:?}");
+        assert_eq!(response.status, 401, "{request}: {response:?}");
     }
 }

@@ -118,9 +118,15 @@ async fn every_grpc_method_except_enroll_needs_credentials() {
     let rig = Rig::leading().await;
     let protected: Vec<_> = rpcs().filter(|rpc| rpc.access != Access::Enrollment).collect();
     assert_eq!(protected.len(), rpcs().count() - 4);
-    for Rpc { method, .. } in protected {
+    for Rpc { method, access, .. } in protected {
+        let takes_token = !matches!(access, Access::ClusterKey | Access::Needs(Capability::Peer));
+        let expected = if takes_token {
+            (Code::Unauthenticated, Kind::Unauthenticated)
+        } else {
+            (Code::PermissionDenied, Kind::Forbidden)
+        };
+
         let status = call(&rig, &format!("{PATH_PREFIX}{method}"), None).await;
-        assert_eq!(status.code(), Code::PermissionDenied, "{method}: {status:?}");
-        assert_eq!(Error::from(&status).kind, Kind::Forbidden);
+        assert_eq!((status.code(), Error::from(&status).kind), expected, "{method}: {status:?}");
     }
 }

@@ -74,7 +74,7 @@ async fn users_need_a_token_and_no_certificate() {
     let secure = TlsRig::leading().await;
     let control = Client::new(secure.channel(secure.user()));
     let error = control.send(ListJobs::default()).await.unwrap_err();
-    assert_eq!(error.code(), Code::PermissionDenied);
+    assert_eq!(error.code(), Code::Unauthenticated);
     control.with_token(&secure.rig.token).send(ListJobs::default()).await.unwrap();
 }
 

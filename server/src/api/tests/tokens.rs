@@ -42,7 +42,7 @@ async fn creation_is_validated_and_can_be_retried() {
     }
     assert_eq!(send(&rig, &secret, "GET /v1/whoami", &Value::Null).await.json()["scopes"], json!(["shop"]));
     let root = create(&rig, "root", "admin", &[]).await;
-    for (name, status) in [("admin", 422), ("root", 200), ("ci", 403)] {
+    for (name, status) in [("admin", 422), ("root", 200), ("ci", 401)] {
         assert_eq!(
             send(&rig, &root, &format!("POST /v1/tokens/{name}/revoke"), &json!({})).await.status,
             status

@@ -78,7 +78,7 @@ pub(in crate::api) async fn plan(
 
 /// Plans a file with one job.
 async fn plan_file(call: Call<'_>, text: String) -> Result<Plan, Error> {
-    let all = handlers::parse_jobs(call.caller, None, text).await?;
+    let all = handlers::JobFile { text, ..Default::default() }.parse(call.caller).await?;
     let [job] = <[_; 1]>::try_from(all).map_err(|all| {
         Error::invalid(format!("the file has {} jobs, but the editor submits only one", all.len()))
             .hint("submit the jobs one at a time, or use `minijob run FILE`")

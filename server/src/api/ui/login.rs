@@ -12,7 +12,7 @@ use http::request::Parts;
 use http::{HeaderName, Method, Uri, header};
 use parking_lot::{Mutex, MutexGuard};
 use proto::api::Mode;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{ServerId, random_request_id};
 use proto::time::{BootTime, boottime};
 use proto::token::{self, TokenHash};
@@ -131,7 +131,7 @@ pub(in crate::api) async fn logout(State(context): State<Context>, request: Part
         }
     };
     let result = tokio::time::timeout(PEER_TIMEOUT, revoke).await;
-    let has_ended = result.is_ok_and(|it| it.err().is_none_or(|error| error.kind == Kind::Forbidden));
+    let has_ended = result.is_ok_and(|it| it.err().is_none_or(|error| error.kind.is_denial()));
     let warning = (!has_ended).then_some(
         "This browser is logged out. The cluster has no leader, so a copy of the cookie stays valid until you revoke the token.",
     );

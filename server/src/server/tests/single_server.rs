@@ -414,7 +414,7 @@ async fn an_agent_without_the_token_is_refused() {
     let mut client =
         v1::agent_client::AgentClient::connect(format!("http://{}", connector.addr)).await.unwrap();
     let refused = client.session(connector.request(tokio_stream::pending())).await.expect_err("refused");
-    assert_eq!(refused.code(), tonic::Code::PermissionDenied);
+    assert_eq!(refused.code(), tonic::Code::Unauthenticated);
     fixture.server.stop().await;
 }
 

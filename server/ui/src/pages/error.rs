@@ -18,7 +18,7 @@ struct Content<'a> {
 pub fn page(error: &Error) -> Page {
     let title = match error.kind {
         Kind::NotFound => "Not found",
-        Kind::Forbidden => "Not allowed",
+        Kind::Unauthenticated | Kind::Forbidden => "Not allowed",
         Kind::NotLeader | Kind::Unavailable => "Temporarily unavailable",
         _ => "This page cannot be shown",
     };

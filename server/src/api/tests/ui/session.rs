@@ -89,9 +89,11 @@ async fn visitors_are_redirected_and_only_logins_are_audited() {
     }
     assert_eq!(rig.cluster.take_audit_batch(), []);
     login(&rig, &rig.token).await;
-    for (token, origin) in [("mjt_wrong", "http://localhost:4650"), (&rig.token, "http://localhost:8080")] {
+    for (token, origin, status) in
+        [("mjt_wrong", "http://localhost:4650", 401), (&rig.token, "http://localhost:8080", 403)]
+    {
         let response = try_login(&rig, token, origin).await;
-        assert_eq!((response.status, header(&response, "set-cookie")), (403, ""));
+        assert_eq!((response.status, header(&response, "set-cookie")), (status, ""));
     }
     let batch = rig.cluster.take_audit_batch();
     let mut entries: Vec<_> =

@@ -223,7 +223,8 @@ fn routes() -> Vec<Route> {
                     .unwrap_or_else(|| panic!("{name} is not classified")),
             ),
         };
-        let body = rpc.map_or_else(|| http_body(&path).into(), |(_, method)| samples.grpc_body(method));
+        let http = if method == "POST" { http_body(&path) } else { "" };
+        let body = rpc.map_or_else(|| http.into(), |(_, method)| samples.grpc_body(method));
         let uri = fill(if path.contains("/alerts/") { "1" } else { "web" }).replace("/runs/web", "/runs/1")
             + if has_namespace { "?namespace=shop" } else { "" };
         Route { method, uri, body, needs }
@@ -235,7 +236,7 @@ fn routes() -> Vec<Route> {
     crate::api::all_routes().into_iter().filter(|(_, path, _)| !is_public(path)).map(route).collect()
 }
 
-/// Returns whether the request is refused as `forbidden`. Retries during an election.
+/// Returns whether the request is refused as `unauthenticated` or `forbidden`. Retries during an election.
 async fn is_forbidden(channel: &Channel, token: &str, route: &Route) -> bool {
     let kind = if route.uri.contains("minijob.v1") { "application/grpc" } else { "application/json" };
     for _ in 0..100 {
@@ -248,7 +249,10 @@ async fn is_forbidden(channel: &Channel, token: &str, route: &Route) -> bool {
             Status::from_header_map(response.headers()).map(|status| status.code()),
         ) {
             (421 | 503, _) | (_, Some(Code::Unavailable)) => sleep(Duration::from_millis(100)).await,
-            (status, code) => return status == 403 || code == Some(Code::PermissionDenied),
+            (status, code) => {
+                return matches!(status, 401 | 403)
+                    || matches!(code, Some(Code::Unauthenticated | Code::PermissionDenied));
+            }
         }
     }
     panic!("{} stays unavailable", route.uri);
@@ -333,7 +337,7 @@ async fn creation_revocation_and_expiry_take_effect_through_a_follower() {
         other.with_token(&token).send(WhoAmI {}).await.unwrap();
         cluster.revoke_token("ci").await;
         let stop = control.with_token(&token).send(stop_request("web")).await;
-        assert_eq!(stop.unwrap_err().code(), Code::PermissionDenied);
+        assert_eq!(stop.unwrap_err().code(), Code::Unauthenticated);
     }
     for (name, ttl) in [("revoked", None), ("expired", Some(Duration::from_secs(3)))] {
         let token = cluster.create_token(name, Viewer, "", ttl).await;
