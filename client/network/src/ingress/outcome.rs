@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use client_core::ingress::health::{SUSPECT_AFTER, Visit};
-use hyper::StatusCode;
 use hyper::http::uri::PathAndQuery;
+use hyper::{Method, StatusCode};
 use proto::ids::AllocId;
 use proto::time::boottime;
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ pub(super) struct Outcome<'r> {
 
 pub(super) struct Visitor {
     pub(super) client: IpAddr,
+    pub(super) method: Method,
     pub(super) url: Option<PathAndQuery>,
     /// See [`Visit::is_page`].
     pub(super) is_page: bool,
@@ -55,9 +56,15 @@ impl<'r> Outcome<'r> {
     }
 
     fn visit(&self) -> Option<Visit<'_>> {
-        let Visitor { client, url, is_page, .. } = self.visitor.as_ref()?;
+        let Visitor { client, method, url, is_page, .. } = self.visitor.as_ref()?;
         let url = url.as_ref().map_or("/", PathAndQuery::as_str);
-        Some(Visit { client: *client, url, is_page: *is_page, copy: self.copy.map(|(id, _)| id) })
+        Some(Visit {
+            client: *client,
+            method: method.as_str(),
+            url,
+            is_page: *is_page,
+            copy: self.copy.map(|(id, _)| id),
+        })
     }
 
     /// Has the copy probed, because the request is slow.

@@ -120,6 +120,7 @@ impl Ingress {
         let is_page = head.method == Method::GET && protocol == Protocol::Http1 && head.uri.query().is_none();
         outcome.visitor = route.target.is_some().then(|| Visitor {
             client: limit_key(origin.client),
+            method: head.method.clone(),
             url: head.uri.path_and_query().cloned(),
             is_page,
             is_stream: body.may_pause

@@ -4,6 +4,7 @@
 //! or by the failures of several clients.
 
 mod pages;
+mod requests;
 mod stalls;
 #[cfg(test)]
 mod tests;
@@ -18,7 +19,8 @@ use proto::ids::AllocId;
 use proto::ingress::{CopyState, Verdict};
 use proto::time::BootTime;
 
-use self::pages::{ENOUGH_ANSWERS, Pages, Slowest, Urls};
+use self::pages::{ENOUGH_ANSWERS, Pages, Slowest};
+use self::requests::Recent;
 use self::stalls::Stalls;
 use self::visitors::{Tally, Visitors};
 
@@ -29,7 +31,7 @@ const LATE_AFTER: Duration = Duration::from_secs(2);
 /// The least time after which a probe has failed.
 const MIN_TIME_LIMIT: Duration = Duration::from_secs(10);
 /// A client that gives up sooner may only have left the page.
-const MIN_ABANDONED: Duration = Duration::from_secs(5);
+const MIN_ABANDONED: Duration = Duration::from_secs(2);
 
 /// A failed probe adds this to a copy's score, and a good one subtracts 1. The score therefore grows if more than a fifth
 /// of the probes fail (a CUSUM test), and the probes end when it is 0.
@@ -54,6 +56,7 @@ const FAULT_MEMORY: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy, Debug)]
 pub struct Visit<'a> {
     pub client: IpAddr,
+    pub method: &'a str,
     /// The path and the query.
     pub url: &'a str,
     /// Whether it is a GET without a query. No other request is ever repeated as a probe.
@@ -84,7 +87,8 @@ pub enum ProbeResult {
 pub struct RouteHealth {
     pages: Pages,
     slowest: Slowest,
-    working_urls: Urls,
+    working_urls: Recent,
+    working_endpoints: Recent,
     answers: u32,
     suspicions: u32,
     last_fault: Option<BootTime>,
@@ -170,15 +174,15 @@ impl RouteHealth {
     /// `root` is the path of the route.
     #[must_use]
     pub fn new(root: String) -> Self {
-        let (slowest, working_urls, copies) = Default::default();
         Self {
             pages: Pages::new(root),
-            slowest,
-            working_urls,
+            slowest: Slowest::default(),
+            working_urls: Recent::default(),
+            working_endpoints: Recent::default(),
             answers: 0,
             suspicions: 0,
             last_fault: None,
-            copies,
+            copies: BTreeMap::new(),
         }
     }
 
@@ -227,7 +231,7 @@ impl RouteHealth {
                 // A long poll ends in the same way.
                 let is_overdue =
                     self.slowest.limit().is_some_and(|limit| latency >= limit.max(MIN_ABANDONED));
-                if !is_overdue || !self.working_urls.contains(visit.url) {
+                if !is_overdue || !self.working_endpoints.contains(visit.endpoint()) {
                     return false;
                 }
                 true
@@ -240,8 +244,12 @@ impl RouteHealth {
             // Neither a probe nor another client can confirm that a route's only client has lost a URL.
             let is_trusted = !visit.is_page
                 && self.pages.clients.is_only(visit.client)
-                && self.working_urls.contains(visit.url);
+                && self.working_urls.contains(visit.exact());
             copy.visitors.record(visit, has_failed, is_trusted, now);
+
+            if has_failed && self.working_endpoints.contains(visit.endpoint()) {
+                copy.visitors.has_lost_endpoint = true;
+            }
         }
         has_failed
     }
@@ -261,7 +269,8 @@ impl RouteHealth {
         }
 
         if status < 400 {
-            self.working_urls.add(visit.url);
+            self.working_urls.add(visit.exact());
+            self.working_endpoints.add(visit.endpoint());
             self.pages.clients.add(visit.client);
         }
         if !visit.is_page {

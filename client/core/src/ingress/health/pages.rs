@@ -1,7 +1,6 @@
 //! Chooses the page that the probes of a route request. A visitor must not be able to choose one that is broken or slow.
 
 use core::net::IpAddr;
-use std::hash::{DefaultHasher, Hasher as _};
 use std::time::Duration;
 
 use proto::time::BootTime;
@@ -28,32 +27,6 @@ impl Clients {
 
     pub(super) fn is_only(&self, client: IpAddr) -> bool {
         self.0 == [client]
-    }
-}
-
-/// The hashes of recent URLs. A new URL may displace another.
-#[derive(Debug, Default)]
-pub(super) struct Urls(Vec<u64>);
-
-impl Urls {
-    const SLOTS: usize = 256;
-
-    pub(super) fn add(&mut self, url: &str) {
-        let (slot, hash) = Self::locate(url);
-        self.0.resize(Self::SLOTS, 0);
-        self.0[slot] = hash;
-    }
-
-    pub(super) fn contains(&self, url: &str) -> bool {
-        let (slot, hash) = Self::locate(url);
-        self.0.get(slot) == Some(&hash)
-    }
-
-    fn locate(url: &str) -> (usize, u64) {
-        let mut hasher = DefaultHasher::new();
-        hasher.write(url.as_bytes());
-        let hash = hasher.finish();
-        (hash as usize % Self::SLOTS, hash)
     }
 }
 

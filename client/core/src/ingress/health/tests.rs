@@ -52,7 +52,8 @@ impl Site {
         for (path, number) in clients.iter().zip(1..) {
             let status = app(path, self.requests);
             let client = [10, 0, 0, number].into();
-            let visit = Visit { client, url: path, is_page: !path.contains('?'), copy: Some(COPY) };
+            let visit =
+                Visit { client, method: "GET", url: path, is_page: !path.contains('?'), copy: Some(COPY) };
             self.health.record(visit, status, if status.is_some() { FAST } else { MIN_TIME_LIMIT }, self.now);
         }
 
@@ -198,7 +199,13 @@ fn repeated_stalls_are_a_fault_only_if_visitors_give_up() {
         site.run(5, &["/"], WORKS);
 
         for expected in [None, expected] {
-            let visit = Visit { client: [10, 0, 0, 1].into(), url: "/", is_page: true, copy: Some(COPY) };
+            let visit = Visit {
+                client: [10, 0, 0, 1].into(),
+                method: "GET",
+                url: "/",
+                is_page: true,
+                copy: Some(COPY),
+            };
             site.health.suspect(visit);
             site.health.take_suspects(site.now);
             let probe = site.health.next_probe(COPY, Duration::from_secs(60), site.now).expect("a suspect");
@@ -210,4 +217,49 @@ fn repeated_stalls_are_a_fault_only_if_visitors_give_up() {
         }
         assert_eq!(site.run(45, &["/"], WORKS).pop(), Some(None));
     }
+}
+
+/// Sends one request a second, each for another item, from `clients` clients in turn. They give up after three seconds.
+fn request_items(
+    site: &mut Site,
+    seconds: u32,
+    clients: u32,
+    method: &str,
+    status: Option<u16>,
+) -> Option<Verdict> {
+    let latency = if status.is_some() { FAST } else { Duration::from_secs(3) };
+    for second in 0..seconds {
+        let client = [10, 0, 0, (second % clients) as u8].into();
+        let url = format!("/item/{}", site.requests);
+        let visit = Visit { client, method, url: &url, is_page: method == "GET", copy: Some(COPY) };
+
+        site.health.record(visit, status, latency, site.now);
+        site.run(1, &[], WORKS);
+    }
+
+    site.health.evaluate("shop", site.now).pop().map(|(_, verdict)| verdict)
+}
+
+#[test]
+fn endpoint_that_hangs_is_a_fault_although_no_url_repeats() {
+    let mut site = Site::new(None);
+    request_items(&mut site, 70, 6, "POST", Some(200));
+    assert_eq!(request_items(&mut site, 60, 2, "POST", None), None, "that may be one visitor");
+
+    let mut state_after =
+        |method, status| request_items(&mut site, 60, 6, method, status).map(|verdict| verdict.state);
+    assert_eq!(state_after("POST", None), Some(CopyState::Errors));
+    assert_eq!(state_after("GET", Some(200)), Some(CopyState::Errors), "a GET has never failed");
+    assert_eq!(state_after("POST", Some(200)), None);
+}
+
+#[test]
+fn first_failures_of_a_new_copy_hold_its_deployment_for_a_minute() {
+    let mut site = Site::new(None);
+    request_items(&mut site, 2, 2, "GET", Some(200));
+    assert_eq!(request_items(&mut site, 2, 1, "GET", Some(500)), None);
+
+    let suspected = Verdict { failed_percent: 100, ..CopyState::Suspected.into() };
+    assert_eq!(request_items(&mut site, 2, 2, "GET", Some(500)), Some(suspected));
+    assert_eq!(request_items(&mut site, 60, 2, "GET", Some(500)), None);
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use proto::time::BootTime;
 
 use super::Visit;
-use super::pages::{ADDRESSES_OF_A_VISITOR, Urls};
+use super::pages::ADDRESSES_OF_A_VISITOR;
+use super::requests::Recent;
 
 const MAX_CLIENTS: usize = 256;
 const MIN_FAILURES: u32 = 5;
@@ -17,6 +18,9 @@ const MIN_REQUESTS: u32 = 10;
 /// A shorter sample would take one burst of errors for a fault.
 const MIN_AGE: Duration = Duration::from_secs(5);
 const MAX_AGE: Duration = Duration::from_secs(300);
+/// For this long after a copy's first request, a few failures hold its deployment until the sample has a result.
+const PROBATION: Duration = Duration::from_secs(60);
+
 /// A sample that is neither good nor bad is discarded at this size, so that it does not hide a later change.
 const MAX_REQUESTS: u32 = 200;
 
@@ -32,6 +36,13 @@ impl Tally {
         self.total = self.total.saturating_add(1);
     }
 
+    fn plus(self, other: &Self) -> Self {
+        Self {
+            failed: self.failed.saturating_add(other.failed),
+            total: self.total.saturating_add(other.total),
+        }
+    }
+
     pub(super) fn percent(self) -> u8 {
         (u64::from(self.failed) * 100 / u64::from(self.total.max(1))) as u8
     }
@@ -39,13 +50,16 @@ impl Tally {
 
 #[derive(Debug, Default)]
 pub(super) struct Visitors {
+    first_at: Option<BootTime>,
+    /// Whether the sample has a failure of an endpoint that has worked on any copy.
+    pub(super) has_lost_endpoint: bool,
     /// The start of the sample. A copy without failures has none.
     since: Option<BootTime>,
     clients: BTreeMap<IpAddr, Tally>,
     /// The requests that are never left out.
     trusted: Tally,
-    failed_urls: Urls,
-    /// Whether a URL that had failed has worked in this sample.
+    failed_endpoints: Recent,
+    /// Whether an endpoint that had failed has worked in this sample.
     has_retried: bool,
     /// The last sample with a result, if it was a bad one, and its end.
     pub(super) failure: Option<(Tally, BootTime)>,
@@ -55,6 +69,7 @@ pub(super) struct Visitors {
 
 impl Visitors {
     pub(super) fn record(&mut self, visit: Visit<'_>, has_failed: bool, is_trusted: bool, now: BootTime) {
+        self.first_at.get_or_insert(now);
         if has_failed || self.failure.is_some() {
             self.since.get_or_insert(now);
         }
@@ -63,9 +78,9 @@ impl Visitors {
         }
 
         if has_failed {
-            self.failed_urls.add(visit.url);
+            self.failed_endpoints.add(visit.endpoint());
         } else {
-            self.has_retried |= self.failed_urls.contains(visit.url);
+            self.has_retried |= self.failed_endpoints.contains(visit.endpoint());
         }
 
         if is_trusted {
@@ -87,31 +102,42 @@ impl Visitors {
         tallies.sort_by_key(|tally| std::cmp::Reverse(tally.failed));
         let ignored = tallies.iter().take(ADDRESSES_OF_A_VISITOR).filter(|tally| tally.failed > 0).count();
 
-        tallies[ignored..].iter().fold(self.trusted, |sum, tally| Tally {
-            failed: sum.failed.saturating_add(tally.failed),
-            total: sum.total.saturating_add(tally.total),
-        })
+        tallies[ignored..].iter().fold(self.trusted, Tally::plus)
+    }
+
+    /// Returns the share of failures of a new copy whose sample is still too small. With little traffic, its deployment
+    /// would otherwise end first.
+    fn early_percent(&self, now: BootTime) -> u8 {
+        let is_new = self.first_at.is_some_and(|at| now.since(at) < PROBATION);
+        let failing_clients = self.clients.values().filter(|tally| tally.failed > 0).count();
+        let is_credible = failing_clients > 1 || self.trusted.failed > 1;
+        if !is_new || !self.has_lost_endpoint || !is_credible {
+            return 0;
+        }
+
+        self.clients.values().fold(self.trusted, Tally::plus).percent()
     }
 
     /// Ends the sample if it has a result.
     pub(super) fn evaluate(&mut self, now: BootTime) {
         let age = self.since.map_or(Duration::ZERO, |since| now.since(since));
         let sum = self.sum();
-        self.failed_percent = if sum.failed >= MIN_FAILURES { sum.percent() } else { 0 };
+        self.failed_percent =
+            if sum.failed >= MIN_FAILURES { sum.percent() } else { self.early_percent(now) };
         if age < MIN_AGE {
             return;
         }
 
         let is_clean = sum.failed == 0 && self.clients.values().all(|tally| tally.failed == 0);
         let looks_good = sum.total >= MIN_REQUESTS && sum.percent() < RECOVERED_PERCENT;
-        // Other URLs say little about those that have failed, but those may never be requested again.
+        // Other endpoints say little about those that have failed, but those may never be requested again.
         let is_relevant = self.has_retried || self.failure.is_none_or(|(_, at)| now.since(at) >= MAX_AGE);
 
         if self.looks_bad() {
             self.failure = Some((sum, now));
         } else if (looks_good && is_relevant) || (is_clean && age >= MAX_AGE) {
             self.failure = None;
-            self.failed_urls = Urls::default();
+            self.failed_endpoints = Recent::default();
         } else if age < MAX_AGE && sum.total < MAX_REQUESTS {
             return;
         }
@@ -119,5 +145,6 @@ impl Visitors {
         self.clients.clear();
         self.trusted = Tally::default();
         self.has_retried = false;
+        self.has_lost_endpoint = false;
     }
 }
