@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use proto::model::Check;
 use proto::units::show_duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -18,12 +19,22 @@ const FIRST_WAIT: Duration = Duration::from_millis(50);
 /// A busy task may leave connections waiting for this long.
 const MAX_SILENCE: Duration = Duration::from_secs(15);
 
+/// Returns the silence before the first failure. The time until the last of the check's `failures` counts as silence too.
+pub(super) fn tolerated_silence(check: &Check) -> Duration {
+    MAX_SILENCE.saturating_sub(check.interval.saturating_mul(check.failures.saturating_sub(1)))
+}
+
 /// The ports on which a task has greeted or closed a connection, each with the start of its current silence.
 #[derive(Default)]
 pub(super) struct Reactions(Mutex<BTreeMap<u16, Option<Instant>>>);
 
 impl Reactions {
-    pub(super) async fn check(&self, (host, port): Address, limit: Duration) -> CheckOutcome {
+    pub(super) async fn check(
+        &self,
+        (host, port): Address,
+        limit: Duration,
+        tolerated: Duration,
+    ) -> CheckOutcome {
         let started = Instant::now();
         let mut stream = match timeout(limit, TcpStream::connect((host.as_str(), port))).await {
             Ok(Ok(stream)) => stream,
@@ -38,9 +49,9 @@ impl Reactions {
         if has_reacted {
             ports.insert(port, None);
         } else if let Some(silence) = ports.get_mut(&port)
-            && silence.get_or_insert(started).elapsed() >= MAX_SILENCE
+            && silence.get_or_insert(started).elapsed() >= tolerated
         {
-            let time = show_duration(MAX_SILENCE);
+            let time = show_duration(tolerated.max(limit));
             return CheckOutcome::Failed(format!(
                 "timed out after {time}: the task no longer handles its connections"
             ));
@@ -58,7 +69,7 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let check = async |reactions: &Reactions| {
-            reactions.check(("127.0.0.1".into(), port), Duration::from_millis(500)).await
+            reactions.check(("127.0.0.1".into(), port), Duration::from_millis(500), MAX_SILENCE).await
         };
 
         let (frozen, passive) = (Reactions::default(), Reactions::default());
