@@ -258,6 +258,24 @@ impl World {
         NodeId(100 + number)
     }
 
+    /// Raises the condition of a node whose Docker daemon has stopped.
+    pub fn stop_docker(&mut self, number: u64) {
+        use proto::model::{BlockedStarts, MonitoredKind, MonitoredResource, MonitoredState};
+
+        let node = self.node(number);
+        let generation = self.state.nodes.get(&node).expect("the node exists").generation;
+        let mut condition = MonitoredResource::new(
+            MonitoredKind::Agent,
+            "docker".to_owned(),
+            MonitoredState::Down,
+            "not responding".to_owned(),
+            self.state.now,
+        );
+        condition.blocks = Some(BlockedStarts::Containers);
+
+        self.apply(Kind::PutMonitored { node, generation, resources: vec![condition] });
+    }
+
     pub fn index_of(&self, node: NodeId) -> u64 {
         node.0 - 100
     }

@@ -42,6 +42,9 @@ fn pruned_docker_volume_is_not_replaced_with_an_empty_one() {
     let renamed = cluster.user().submit(&db.replace("data:", "typo:"));
     assert!(format!("{renamed:?}").contains("no longer uses its data in db_data on n0"), "{renamed:?}");
     assert!(ok(cluster, "volume list").contains("db_data"));
+
+    ok(cluster, "stop --purge db");
+    cluster.wait_output(&["volume", "list"], &["purged", "db_data"]);
 }
 
 #[test]

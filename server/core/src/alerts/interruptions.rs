@@ -65,6 +65,9 @@ pub(super) fn findings(state: &State, now: Timestamp) -> Vec<Finding> {
             // The alert for the lost node stays open until its jobs are back, and is the only one that notifies.
             findings.push((format!("node {}", node.identity.name), SubjectStatus::Unknown));
             condition.not_before = Some(now.plus(REPORT_DELAY));
+        } else if node.has_docker_outage() && interruption.reason == ExitReason::DockerRestarted {
+            // It has not restarted yet. The node's condition and the jobs that are down have their own alerts.
+            condition.not_before = Some(now.plus(REPORT_DELAY));
         } else if !is_settled && interruption.in_a_row <= MAX_IN_A_ROW {
             condition.not_before = Some(interruption.at.plus(REPORT_DELAY));
         }
@@ -115,6 +118,10 @@ pub(super) fn explanation(
         slot.find_map(|alloc| {
             let node = state.nodes.get(&alloc.node)?;
             let interruption = node.interruption.as_deref().filter(|it| it.in_a_row <= MAX_IN_A_ROW)?;
+            if node.has_docker_outage() && now >= services_due_at(interruption) {
+                return None;
+            }
+
             (recovery_deadline(state, interruption, alloc)? > now).then(|| subject(node))
         })
     };

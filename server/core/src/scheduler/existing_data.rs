@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::error::Error;
 use proto::ids::NodeId;
-use proto::model::{Group, Job, Volume};
+use proto::model::{Group, Job, NodeIdentity, Volume};
 
 use super::filter::cache::FeasibilityCache;
 use super::filter::constraints::Constraints;
 use crate::state::volumes::{BoundVolume, Slot, Unbound};
-use crate::state::{JobRecord, State, list_some};
+use crate::state::{JobRecord, NodeRecord, State, list_some};
 
 const NODES_NAMED: usize = 5;
 /// Limits the size of the command for a batch group with a large count.
@@ -36,12 +36,17 @@ impl<'a> DataSearch<'a> {
                 continue;
             }
             let rules = Constraints::new(state, &job.key.namespace, spec, std::iter::empty(), cache);
-            let nodes = state
-                .nodes
-                .iter()
-                .filter(|(_, node)| !node.is_replaced())
-                .map(|(id, _)| *id)
-                .filter(|node| rules.allows(state, *node));
+            let explicit = rules.clone().only_explicit(spec);
+            let may_have_data = |node: &NodeRecord| {
+                let id = node.identity.id;
+                let has_known_copy = spec
+                    .data_volumes()
+                    .any(|volume| state.volumes.unbound(volume.source.name(), id).is_some());
+                let had_docker = node.has_docker_outage() || has_known_copy;
+                !node.is_replaced() && (rules.allows(state, id) || (had_docker && explicit.allows(state, id)))
+            };
+
+            let nodes = state.nodes.iter().filter(|(_, node)| may_have_data(node)).map(|(id, _)| *id);
             let places = nodes.flat_map(|node| spec.data_volumes().map(move |volume| (node, volume)));
             candidates.insert(name.as_str(), places.collect());
         }
@@ -72,8 +77,8 @@ impl<'a> DataSearch<'a> {
         dropped
     }
 
-    /// Returns each dropped volume of a running job, with the volumes that its group gets instead. A typo in a name
-    /// has that effect.
+    /// Returns each dropped volume of a running job, with the volumes that may take its place. A typo in a name has that
+    /// effect. A volume that is removed together with its group is left out, unless a new group has a new volume.
     #[must_use]
     pub fn exchanged_volumes(&self) -> Vec<(BoundVolume, Vec<Volume>)> {
         let Some(record) = self.state.jobs.get(&self.job.key).filter(|record| !record.stopped) else {
@@ -82,13 +87,27 @@ impl<'a> DataSearch<'a> {
 
         let with_successors = |dropped: BoundVolume| {
             let group = &dropped.slot.0;
-            let (before, after) = (record.spec(group)?, self.job.groups.get(group)?);
-            let is_new = |new: &&Volume| before.data_volumes().all(|old| !old.source.overlaps(&new.source));
+            let before = record.spec(group)?;
+            if !before.data_volumes().any(|old| old.source == dropped.volume.source) {
+                return None;
+            }
 
-            let added: Vec<Volume> = after.data_volumes().filter(is_new).cloned().collect();
+            if let Some(spec) = self.job.groups.get(group) {
+                return Some((dropped, added_volumes(before, spec)));
+            }
+
+            let new_groups = self.job.groups.iter().filter(|(name, _)| record.spec(name).is_none());
+            let added: Vec<Volume> = new_groups.flat_map(|(_, spec)| added_volumes(before, spec)).collect();
             (!added.is_empty()).then_some((dropped, added))
         };
-        self.dropped_volumes().into_iter().filter_map(with_successors).collect()
+
+        let mut dropped = self.state.bound_volumes(record);
+        dropped.retain(|old| self.declared_volumes().all(|new| new.source != old.volume.source));
+        dropped.into_iter().filter_map(with_successors).collect()
+    }
+
+    fn declared_volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.job.groups.values().flat_map(|spec| spec.volumes.values())
     }
 
     /// Describes the data that the job leaves behind.
@@ -102,7 +121,31 @@ impl<'a> DataSearch<'a> {
                 self.job.key
             )
         };
-        self.dropped_volumes().into_iter().map(describe).collect()
+        self.dropped_volumes().into_iter().map(describe).chain(self.sharing_warnings()).collect()
+    }
+
+    /// Describes the volumes that gain or lose `shared`, which frees a slot from its node or returns it there.
+    fn sharing_warnings(&self) -> BTreeSet<String> {
+        let mut warnings = BTreeSet::new();
+        let Some(record) = self.state.jobs.get(&self.job.key) else { return warnings };
+        let is_toggled = |old: &&Volume| {
+            self.declared_volumes().any(|new| new.source == old.source && new.shared != old.shared)
+        };
+
+        for (group, _, node) in record.volumes.iter() {
+            let Some(spec) = record.spec(group) else { continue };
+            let node = self.state.node_name(node);
+
+            for old in spec.volumes.values().filter(is_toggled) {
+                let name = old.source.name();
+                warnings.insert(if old.shared {
+format!("{name} is no longer `shared`, so the job returns to its data on {node}, without the files on other nodes")
+} else {
+format!("{name} is now `shared`, so the job may start on any node, without its data on {node}; `minijob volume move` copies data")
+});
+            }
+        }
+        warnings
     }
 
     /// Fails if a node that [`Self::requests`] omits could have the data of a group, or newer data than the other nodes.
@@ -125,10 +168,12 @@ impl<'a> DataSearch<'a> {
     }
 
     fn can_answer(&self, node: NodeId, group: &str) -> bool {
-        self.state
-            .nodes
-            .get(&node)
-            .is_some_and(|node| node.is_up() && node.start_blocker(&self.job.groups[group]).is_none())
+        let Some(node) = self.state.nodes.get(&node) else { return false };
+        let spec = &self.job.groups[group];
+
+        let lacks_docker =
+            spec.has_containers() && node.identity.attributes.contains_key(NodeIdentity::DOCKER_ERROR);
+        node.is_up() && !lacks_docker && node.start_blocker(spec).is_none()
     }
 
     /// Returns the bindings for the new slots. `answers` says for each examined volume whether it has files.
@@ -199,6 +244,13 @@ impl<'a> DataSearch<'a> {
             "choose the node with `--node NAME` or a constraint, or mark the volume `shared` if any of them will do",
         )
     }
+}
+
+/// Returns the writable volumes that only `after` has.
+fn added_volumes(before: &Group, after: &Group) -> Vec<Volume> {
+    let is_new = |new: &&Volume| before.volumes.values().all(|old| old.source != new.source);
+    let writable = after.volumes.values().filter(|new| !new.read_only && new.source.owner().is_none());
+    writable.filter(is_new).cloned().collect()
 }
 
 /// Returns whether the job has already decided where the volumes of a group are, or is about to.

@@ -293,6 +293,12 @@ impl NodeRecord {
         })
     }
 
+    /// Returns whether the node has a Docker daemon that no longer responds.
+    #[must_use]
+    pub fn has_docker_outage(&self) -> bool {
+        self.condition("docker").is_some()
+    }
+
     /// Returns whether the node is up and eligible for new allocations.
     #[must_use]
     pub fn is_schedulable(&self) -> bool {

@@ -320,13 +320,15 @@ async fn check_exchange(
     }
 
     let names = Vec::from_iter(new.iter().map(|volume| volume.source.name())).join(", ");
+    let instead = if new.is_empty() { String::new() } else { format!(" on {names}") };
     let message = format!(
-        "{} has its data in {} on {}, and would start without it on {names}",
+        "{} has its data in {} on {}, and would start without it{instead}",
         alloc_name(&key.name, &old.slot.0, old.slot.1),
         old.volume.source.name(),
         agents.name(old.node)
     );
-    let hint =
-        format!("correct the volume's name; to start without that data, run `minijob stop {key}` first");
+    let hint = format!(
+        "correct the job's volumes; to go on without that data, first run `minijob stop {key}`, or deploy a version in which that volume is `shared`"
+    );
     Err(Error::refused(message).hint(hint))
 }

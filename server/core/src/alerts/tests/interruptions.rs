@@ -153,3 +153,18 @@ fn interruption_and_the_wait_for_a_dependency_do_not_fail_a_deployment() {
     let record = cluster.world.state.jobs.get(&key()).unwrap();
     assert_eq!((record.failed_version, status(&cluster)), (None, DeploymentStatus::Running));
 }
+
+#[test]
+fn docker_that_stays_stopped_reports_its_services_as_down_within_a_minute() {
+    let mut cluster = Cluster::with_services();
+    cluster.interrupt(&ExitReason::DockerRestarted);
+    cluster.world.stop_docker(0);
+    cluster.wait(30);
+    assert_eq!(cluster.take(), NOTHING);
+
+    cluster.wait(25);
+    assert!(cluster.take().iter().any(|sent| sent == "firing a job_down"));
+
+    cluster.wait(60);
+    assert_eq!(cluster.take(), NOTHING);
+}

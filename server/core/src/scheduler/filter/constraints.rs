@@ -116,6 +116,12 @@ impl Constraints {
         self
     }
 
+    /// Removes the constraints that the tasks imply, such as a running Docker daemon.
+    pub(crate) fn only_explicit(mut self, group: &Group) -> Self {
+        self.constraints.truncate(group.placement.constraints.len());
+        self
+    }
+
     pub(crate) fn exclude_foreign_data(&mut self, nodes: BTreeSet<NodeId>) {
         self.foreign_data.extend(nodes);
     }

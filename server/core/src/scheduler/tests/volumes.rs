@@ -7,7 +7,7 @@ use proto::ids::NodeId;
 use proto::model::{EventKind, Group, JobType, Mount, Volume, VolumeSource};
 
 use super::*;
-use crate::scheduler::{advice, simulate_loss};
+use crate::scheduler::{DataSearch, advice, simulate_loss};
 use crate::state::{Alloc, Outcome};
 
 pub(super) fn key() -> JobKey {
@@ -529,8 +529,47 @@ fn slots_of_a_purged_job_return_to_their_own_data() {
 
     world.apply(Kind::StopJob { key: key(), purge: true });
     (0..2).for_each(|_| world.settle_healthy());
-    assert_eq!(
-        crate::scheduler::DataSearch::new(&world.state, &db(2)).bindings(&Default::default()).unwrap(),
-        found
-    );
+    assert_eq!(DataSearch::new(&world.state, &db(2)).bindings(&Default::default()).unwrap(), found);
+}
+
+#[test]
+fn first_placement_is_refused_while_docker_is_stopped_on_a_node() {
+    let mut world = World::new(3);
+    let mut identity = node_identity(0);
+    identity.attributes.insert(Group::DOCKER_CONSTRAINT.into(), "20.10".into());
+    world.apply(Kind::RegisterNode { identity, reported: Vec::new(), seen: None });
+
+    let mut job = db(1);
+    for task in job.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
+        task.program = proto::model::Program::Container(Box::new(proto::model::Container::new("db:1")));
+    }
+    let search = |world: &World| DataSearch::new(&world.state, &job).bindings(&Default::default());
+    assert_eq!(search(&world), Ok(Vec::new()), "the other nodes have never had Docker");
+
+    world.stop_docker(2);
+    assert!(search(&world).unwrap_err().message.contains("on n2"));
+}
+
+#[test]
+fn every_change_that_takes_data_from_a_running_group_is_found() {
+    let at = |path: &str| Volume::new(VolumeSource::Path(path.into()));
+    let db = |volume| with_volume(job("db", 1), volume);
+    let renamed = |mut job: Job| {
+        job.groups = job.groups.into_values().map(|group| ("other".to_owned(), group)).collect();
+        job
+    };
+    let world = running(db(at("/srv")));
+
+    for (job, expected) in [
+        (db(at("/srv/sub")), 1),
+        (job("db", 1), 1),
+        (renamed(db(at("/new"))), 1),
+        (renamed(db(at("/srv"))), 0),
+        (renamed(job("db", 1)), 0),
+    ] {
+        assert_eq!(DataSearch::new(&world.state, &job).exchanged_volumes().len(), expected, "{job:?}");
+    }
+
+    let shared = db(Volume { shared: true, ..at("/srv") });
+    assert!(DataSearch::new(&world.state, &shared).warnings()[0].contains("is now `shared`"));
 }

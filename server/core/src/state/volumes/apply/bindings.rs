@@ -60,6 +60,14 @@ impl State {
                 self.unbind(key, bound, Unbound::Purged);
             }
         }
+
+        for dropped in record.dropped_volumes(&record.current().job) {
+            let is_listed = self.volumes.unbound.contains_key(&dropped.location())
+                || !self.users_of(dropped.node, &dropped.volume.source).is_empty();
+            if !is_listed && self.volumes.unbound.len() < MAX_UNBOUND {
+                self.unbind(key, dropped, Unbound::Purged);
+            }
+        }
     }
 
     pub(super) fn unbind(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
