@@ -157,9 +157,13 @@ async fn serve_client(
     let gate = request.extensions().get::<Arc<Gate>>().cloned();
     let grpc = is_grpc(request.uri());
     let limits = context.cluster.limits();
+    // No local read is a POST, so such a request must get its 404 or 405.
+    let takes_body = mode != Mode::LocalRead;
     let accept = |caller: &Caller, request: &Request| {
         caller.require(capability)?;
-        check_body(request)?;
+        if takes_body {
+            check_body(request)?;
+        }
         admit(gate.as_ref(), &limits.clients, &caller.owner())
     };
     if !is_write {

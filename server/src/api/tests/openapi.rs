@@ -126,7 +126,7 @@ async fn every_endpoint_refuses_the_parameters_that_it_does_not_document() {
 
         for name in ["dry_run", "namespace"].into_iter().chain(stale) {
             if documented.iter().all(|param| param["name"] != name) {
-                let response = rig.request(&format!("{request}?{name}=true")).await;
+                let response = rig.send(&format!("{request}?{name}=true"), &head, "").await;
                 assert!(
                     response.body.contains(&format!("unknown field `{name}`")),
                     "{request}: {response:?}"

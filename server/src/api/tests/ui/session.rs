@@ -52,7 +52,7 @@ async fn the_cookie_alone_only_reads_pages() {
         ("GET /v1/tokens", &csrf, 200, "items"),
         ("GET /v1/members", &csrf, 403, "browser session"),
         ("POST /ui/login/redeem", &csrf, 403, "other servers"),
-        ("POST /minijob.v1.Control/CreateLoginCode", &csrf, 200, "grpc-status: 7"),
+        ("POST /minijob.v1.Control/CreateLoginCode", &csrf, 200, "grpc-status: 16"),
         ("POST /ui/logout", "X: 1", 200, "minijob_session_4650=; Path=/; Max-Age=0"),
         // This is what a copy of the cookie gets.
         ("GET /v1/jobs", &csrf, 403, "logged out"),
