@@ -151,7 +151,9 @@ impl Evaluation<'_> {
         let Some(first) = found.first() else { return Vec::new() };
         let spec = current.job.groups.get(name);
         let deadline = spec.map_or(Duration::ZERO, |spec| spec.update.healthy_deadline);
-        let is_serving = |alloc: &Alloc| alloc.healthy || alloc.has_unknown_health();
+        // A copy passes some time before the leader marks it as healthy. One in a crash loop passes too.
+        let is_recovering = |alloc: &Alloc| alloc.is_passing() && first.health == Health::Pending;
+        let is_serving = |alloc: &Alloc| alloc.healthy || alloc.has_unknown_health() || is_recovering(alloc);
         let is_only_cut_off = |alloc: &Alloc| *alloc.group == *name && alloc.is_seen_as(CopyState::Reachable);
         let is_down = spec.is_some_and(|spec| !spec.kind.is_batch())
             && counts.desired > counts.complete

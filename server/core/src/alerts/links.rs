@@ -49,13 +49,31 @@ fn unreachable(state: &State, node: &NodeRecord, reports: &[LinkReport<'_>]) -> 
     let of_peers = reports.iter().map(|report| services_planned_until(report.peer)).min().flatten();
     let mut condition = Condition::from(alert).planned_until(services_planned_until(node).max(of_peers));
 
-    // A node that is cut off in both directions reports all of its peers.
-    let is_isolated = |node: &NodeRecord| node.link_fault() == Some(LinkFault::Isolated);
-    if !is_isolated(node) && reports.iter().all(|report| is_isolated(report.peer)) {
-        for cause in &mut condition.causes {
-            cause.caused_by = Some(subject_of(first.peer));
-        }
+    for cause in &mut condition.causes {
+        cause.caused_by = underlying_subject(node, reports);
     }
 
     Some(condition)
+}
+
+/// Returns the subject of the fault that explains the reports, if that has an alert of its own.
+fn underlying_subject(node: &NodeRecord, reports: &[LinkReport<'_>]) -> Option<String> {
+    let subject_of_fault = |node: &NodeRecord| match node.link_fault()? {
+        fault @ LinkFault::Flapping => {
+            Some(format!("{} {}@{}", MonitoredKind::Agent.as_str(), fault.name(), node.identity.name))
+        }
+        LinkFault::Isolated => Some(subject_of(node)),
+        LinkFault::Partitioned => None,
+    };
+
+    match node.link_fault() {
+        Some(LinkFault::Flapping) => subject_of_fault(node),
+        Some(LinkFault::Isolated) => None,
+        // A node that is cut off in both directions reports all of its peers.
+        Some(LinkFault::Partitioned) | None => {
+            let of_peers: Option<Vec<String>> =
+                reports.iter().map(|report| subject_of_fault(report.peer)).collect();
+            of_peers?.pop()
+        }
+    }
 }

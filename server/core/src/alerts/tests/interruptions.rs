@@ -168,3 +168,19 @@ fn docker_that_stays_stopped_reports_its_services_as_down_within_a_minute() {
     cluster.wait(60);
     assert_eq!(cluster.take(), NOTHING);
 }
+
+#[test]
+fn passing_copy_is_not_down_while_the_leader_is_late_to_mark_it_healthy() {
+    let mut cluster = Cluster::with_services();
+    let is_down = |cluster: &Cluster| {
+        let mut causes = cluster.observed.firing.values().flat_map(|condition| &condition.causes);
+        causes.any(|cause| cause.alert.kind == proto::model::AlertKind::JobDown)
+    };
+
+    cluster.interrupt(&ExitReason::DockerRestarted);
+    cluster.wait(10);
+    assert!(is_down(&cluster));
+
+    cluster.resume(&cluster.live());
+    assert!(!cluster.world.alloc(cluster.slot(0)).healthy && !is_down(&cluster));
+}
