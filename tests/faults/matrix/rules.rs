@@ -119,6 +119,7 @@ impl Cell {
             (self.part, self.way, rule, service),
             (Part::Requests | Part::Check, Way::Dead, Rule::FailsOver, "api")
                 | (Part::Check, Way::Dead, Rule::Recovers, "api")
+                | (Part::LinkIn, Way::Slow, Rule::FailsOver, "slow")
         )
     }
 }
