@@ -31,7 +31,7 @@ fn one_order_serves_all_nodes_despite_a_leader_change_and_a_wrong_record() {
         &["cannot order a certificate for late.example.com", "DNS"],
     );
     assert!(cluster.wait_page(leader, &["-L", "https://ui.example.com/"]).contains("<form"));
-    assert_eq!(cluster.curl(leader, &["https://ui.example.com/v1/jobs"]), Err("403".to_owned()));
+    assert_eq!(cluster.curl(leader, &["https://ui.example.com/v1/jobs"]), Err("401".to_owned()));
     pebble.add_record("late.example.com");
     cluster.run_ok(&["ingress", "retry", "shop"]);
     cluster.wait_page(1, &["https://late.example.com/"]);

@@ -55,16 +55,25 @@ pub fn mentioning(path: &Path) -> Vec<u32> {
 
 /// Repeatedly kills the processes that `mentioning` finds, until none remain or 200 rounds have passed.
 pub fn kill_mentioning(path: &Path) {
+    let mut remaining = Vec::new();
     for _ in 0..200 {
-        let remaining = mentioning(path);
+        // An exiting process loses its command line before it releases its locks and ports.
+        remaining.retain(|pid| has_live_thread(*pid));
+        for pid in mentioning(path) {
+            signal(pid, Signal::SIGKILL);
+            remaining.push(pid);
+        }
+
         if remaining.is_empty() {
             return;
         }
-        for pid in remaining {
-            signal(pid, Signal::SIGKILL);
-        }
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
+}
+
+fn has_live_thread(pid: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.filter_map(|entry| entry.file_name().to_string_lossy().parse().ok()).any(is_alive)
 }
 
 /// Returns the resident heap and stack memory of a process in bytes, or `None` when it has exited. Code pages are left out, because their
