@@ -410,8 +410,11 @@ fn remaining_commands(history: &mut History) {
     let interval =
         HealthInterval { health: Health::Failing, since, message: "exit 1".into(), times: 1, breaks_ms: 0 };
     history.apply_internal(Kind::RecordJobHealth(vec![(key, interval)]));
-    let mute =
-        AlertChange::Mute { subject: "*".into(), until: Some(Timestamp(history.now + 60_000)), by: None };
+    let mute = AlertChange::Mute {
+        subject: proto::model::AlertSubject::All,
+        until: Some(Timestamp(history.now + 60_000)),
+        by: None,
+    };
     history.apply(27, Kind::ChangeAlerts(Box::new(mute)));
     history.apply_internal(Kind::ReportDuplicate { node, message: Some("a clone was refused".into()) });
     history.apply(28, Kind::StopUnknown { node, job: None });

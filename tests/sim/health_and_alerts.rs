@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jobspec::alertfile::{self, Alerting};
 use proto::ids::JobKey;
-use proto::model::{Action, AlertKind, DeploymentStatus, Health, Liveness};
+use proto::model::{Action, AlertKind, AlertSubject, DeploymentStatus, Health, Liveness};
 use proto::names::group_name;
 use proto::time::Timestamp;
 use server_core::alerts::conditions::subject_of_job;
@@ -44,7 +44,7 @@ pub struct Alerter {
     /// A separate state that holds only the alerts.
     alerting: State,
     /// The number of notifications of a new cause, by subject.
-    notifications: BTreeMap<String, u64>,
+    notifications: BTreeMap<AlertSubject, u64>,
 }
 
 impl Default for Alerter {
@@ -85,7 +85,7 @@ impl Alerter {
             self.alerting.apply_at(now, Kind::ChangeAlerts(Box::new(change)));
         }
         let open = &self.alerting.alerts.open;
-        let subjects: BTreeSet<&String> = open.values().map(|alert| &alert.subject).collect();
+        let subjects: BTreeSet<&AlertSubject> = open.values().map(|alert| &alert.subject).collect();
         ensure(INVARIANT, subjects.len() == open.len(), || format!("a subject has two open alerts: {open:?}"))
     }
 
@@ -135,19 +135,19 @@ impl HealthAndAlerts {
         // Let the waiting times of the default rules pass.
         self.alerter.alerting.now = state.now.plus(Duration::from_secs(2 * 3600));
         self.alerter.route(state, &BTreeSet::new(), state.now)?;
-        let open: BTreeSet<&str> =
-            self.alerter.alerting.alerts.open.values().map(|alert| &*alert.subject).collect();
+        let open: BTreeSet<&AlertSubject> =
+            self.alerter.alerting.alerts.open.values().map(|alert| &alert.subject).collect();
         for (key, record) in state.jobs.iter() {
             let (subject, health) = (subject_of_job(key), health_interval(state, record, state.now).health);
             let causes = self.alerter.observed.firing.get(&subject).into_iter().flat_map(|it| &it.causes);
-            let mut explanations = causes.filter_map(|cause| cause.caused_by.as_deref());
+            let mut explanations = causes.filter_map(|cause| cause.caused_by.as_ref());
             let holds = match health {
                 Health::Failing | Health::Waiting => {
-                    open.contains(&*subject) || explanations.any(|it| open.contains(it))
+                    open.contains(&subject) || explanations.any(|it| open.contains(it))
                 }
                 // Missed and skipped runs raise alerts, but do not affect the health.
                 Health::Healthy if record.current().job.has_runs() => true,
-                Health::Healthy | Health::Complete | Health::Stopped => !open.contains(&*subject),
+                Health::Healthy | Health::Complete | Health::Stopped => !open.contains(&subject),
                 Health::Unknown | Health::Pending => true,
             };
             ensure(INVARIANT, holds, || format!("{key} is {health:?}, and the open alerts are {open:?}"))?;

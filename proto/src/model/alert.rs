@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::named::named_enum;
-use super::{Reason, Severity};
+use super::{AlertSubject, Reason, Severity};
 use crate::encoding::is_default;
 use crate::time::Timestamp;
 
@@ -158,7 +158,8 @@ pub struct Alert {
     /// Unique within the cluster. Pass it to `alert ack`.
     pub id: u64,
     /// The affected object, such as `job default/web` or `node n2`. A subject has at most one active alert.
-    pub subject: String,
+    #[schemars(with = "String")]
+    pub subject: AlertSubject,
     /// The kind of the cause that `summary` describes: the most serious one, or the one that a notification
     /// reports.
     pub kind: AlertKind,
@@ -261,29 +262,18 @@ pub struct Acknowledgment {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Mute {
     /// The muted subject: `job default/web`, `node n2`, or `*` for all subjects.
-    pub subject: String,
+    #[schemars(with = "String")]
+    pub subject: AlertSubject,
     pub until: Timestamp,
     /// The user who created the mute.
     pub by: String,
 }
 
 impl Mute {
-    /// Returns the subject to mute for an alert. The mute of a job also covers its OOM kills, deployments and rollouts, such as
-    /// `deployment default/web v3`.
-    #[must_use]
-    pub fn subject_for(alert_subject: &str) -> String {
-        let mut words = alert_subject.split(' ');
-        match (words.next(), words.next()) {
-            (Some("deployment" | "rollout" | "memory"), Some(job)) => format!("job {job}"),
-            (Some("maintenance" | "restart"), Some(node)) => format!("node {node}"),
-            _ => alert_subject.to_owned(),
-        }
-    }
-
     /// Returns whether this mute applies to the alerts of a subject.
     #[must_use]
-    pub fn covers(&self, subject: &str) -> bool {
-        self.subject == subject || self.subject == "*" || self.subject == Self::subject_for(subject)
+    pub fn covers(&self, subject: &AlertSubject) -> bool {
+        self.subject == *subject || self.subject == AlertSubject::All || self.subject == subject.mute_target()
     }
 }
 

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod after;
 mod alert;
+mod alert_subject;
 mod alloc;
 mod anonymous_volume;
 mod artifact;
@@ -49,6 +50,7 @@ pub use alert::{
     ALERT_TAIL_BYTES, ALERTS_PER_MESSAGE, Acknowledgment, Action, Alert, AlertCause, AlertKind, JobAlerts,
     Message, Mute,
 };
+pub use alert_subject::{AlertSubject, MemberName};
 pub use anonymous_volume::{
     VOLUME_ALIAS_LABEL, anonymous_volume_name, clean_container_path, is_anonymous_volume_name,
 };

@@ -1,5 +1,6 @@
 //! Collects the clock offsets of all members for the clock skew alert and for `minijob status`.
 
+use proto::model::MemberName;
 use proto::view::ServerView;
 use server_core::alerts::clock_skew::{MemberClock, SkewDetector};
 use server_core::alerts::conditions::{Finding, SubjectStatus};
@@ -27,12 +28,12 @@ impl<'c> ClockChecks<'c> {
         let (state, own) = (self.cluster.snapshot(), self.cluster.member().server);
         let offsets = self.cluster.skew().nodes(&state);
         let servers = servers.iter().map(|server| MemberClock {
-            member: format!("server {}", server.name),
+            member: MemberName::Server(server.name.clone()),
             is_leader: server.id == own,
             offset_ms: server.clock_offset_ms,
         });
         let nodes = state.nodes.iter().map(|(id, node)| MemberClock {
-            member: format!("node {}", node.identity.name),
+            member: MemberName::Node(node.identity.name.clone()),
             is_leader: false,
             offset_ms: offsets.get(id).copied(),
         });

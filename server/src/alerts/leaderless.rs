@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use proto::model::{Action, Alert, AlertKind, Message};
+use proto::model::{Action, Alert, AlertKind, AlertSubject, Message};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use server_core::alerts::conditions::new_alert;
@@ -108,7 +108,7 @@ async fn notify(alerting: &Alerting, mut incident: Incident) {
         "server {} has had no leader for at least 10s: either it is partitioned from the other servers, or the cluster has no leader. Without a leader, tasks keep running, but changes and rescheduling are not possible; {advice}",
         alerting.name
     );
-    let mut alert = new_alert(AlertKind::NoLeader, "cluster leader".to_owned(), since, summary);
+    let mut alert = new_alert(AlertKind::NoLeader, AlertSubject::Leader, since, summary);
     alert.next = "minijob server members".to_owned();
     let Some(selected) = file.select(&alert) else { return };
     alert.severity = selected.severity;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pki::ca::EXPIRY_WARNING_THRESHOLD;
-use proto::model::AlertKind;
+use proto::model::{AlertKind, AlertSubject};
 use proto::time::Timestamp;
 use proto::units::show_size;
 use proto::view::ServerView;
@@ -62,7 +62,7 @@ fn quorum_at_risk(state: &State, servers: &[ServerView], now: Timestamp) -> Opti
     if voters.len() < MIN_VOTERS || unreachable.is_empty() || voters.len() - unreachable.len() > majority {
         return None;
     }
-    let subject = "cluster quorum".to_owned();
+    let subject = AlertSubject::Quorum;
     if voters.len() - unreachable.len() < majority {
         // This server is about to lose its leadership, and the no-leader alert reports that.
         return Some((subject, SubjectStatus::Unknown));
@@ -97,8 +97,9 @@ fn planned_until(state: &State, server: &ServerView, now: Timestamp) -> Option<T
 
 pub(super) fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> {
     let name = &server.name;
-    let (disk, certificate) = (format!("disk {name}"), format!("certificate {name}"));
-    let snapshots = format!("snapshots {name}");
+    let disk = AlertSubject::ServerDisk(name.clone());
+    let certificate = AlertSubject::ServerCertificate(name.clone());
+    let snapshots = AlertSubject::ServerSnapshots(name.clone());
     if !server.reachable {
         return [disk, certificate, snapshots].map(|subject| (subject, SubjectStatus::Unknown)).into();
     }
@@ -132,7 +133,7 @@ pub(super) fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> 
 pub(super) fn upload_failing(state: &server_core::state::State, now: Timestamp) -> Option<Condition> {
     let failure = state.snapshot_bucket()?.1.failure.as_ref()?;
     let summary = format!("new snapshots of the cluster state do not reach the bucket: {failure}");
-    let mut alert = new_alert(AlertKind::SnapshotOverdue, "bucket".to_owned(), now, summary);
+    let mut alert = new_alert(AlertKind::SnapshotOverdue, AlertSubject::Bucket, now, summary);
     "minijob operator snapshot bucket URL".clone_into(&mut alert.next);
     Some(alert.into())
 }
@@ -192,10 +193,15 @@ mod tests {
     fn unreachable_server_has_unknown_status() {
         let unreachable =
             ServerView { reachable: false, free_disk: None, certificate_expires_at: None, ..server(2) };
-        let unknown = |resource: &str| (format!("{resource} s2"), SubjectStatus::Unknown);
+        let unknown =
+            |subject: fn(String) -> AlertSubject| (subject("s2".to_owned()), SubjectStatus::Unknown);
         assert_eq!(
             check_server(&unreachable, NOW),
-            [unknown("disk"), unknown("certificate"), unknown("snapshots")]
+            [
+                unknown(AlertSubject::ServerDisk),
+                unknown(AlertSubject::ServerCertificate),
+                unknown(AlertSubject::ServerSnapshots)
+            ]
         );
     }
 
@@ -248,7 +254,7 @@ mod tests {
         );
         assert_eq!(
             quorum_at_risk(&State::default(), &[server(1), unreachable(2), unreachable(3)], NOW),
-            Some(("cluster quorum".to_owned(), SubjectStatus::Unknown)),
+            Some((AlertSubject::Quorum, SubjectStatus::Unknown)),
             "the quorum is lost"
         );
         let Some((_, SubjectStatus::Firing(condition))) =

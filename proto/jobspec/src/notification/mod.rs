@@ -194,11 +194,11 @@ fn is_go(source: &str) -> bool {
 #[must_use]
 pub fn context(message: &Message, alert: &Alert) -> NotificationContext {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
-    let name = alert.subject.split_once(' ').map_or(alert.subject.as_str(), |(_, name)| name);
+    let name = alert.subject.label().unwrap_or_else(|| alert.subject.to_string());
     // Start and stop notifications are labeled with the task name, as in a process supervisor.
     let program = alert.task.clone().filter(|_| alert.kind.is_one_shot());
     let is_task_event = program.is_some();
-    let label = program.or_else(|| alert.job.clone()).unwrap_or_else(|| name.to_owned());
+    let label = program.or_else(|| alert.job.clone()).unwrap_or(name);
     let is_resolved = message.action == Action::Resolved;
     let exited_cleanly = alert.kind == AlertKind::Stopped && alert.reason == Reason::None;
     let is_failing = !is_resolved && alert.kind != AlertKind::Started && !exited_cleanly;
@@ -226,7 +226,7 @@ pub fn context(message: &Message, alert: &Alert) -> NotificationContext {
         ("kind", alert.kind.as_str().to_owned()),
         ("severity", alert.severity.as_str().to_owned()),
         ("state", message.action.as_str().to_owned()),
-        ("subject", alert.subject.clone()),
+        ("subject", alert.subject.to_string()),
         ("namespace", text(&alert.namespace)),
         ("job", text(&alert.job)),
         ("alloc", text(&alert.alloc)),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::model::AlertKind;
+use proto::model::{AlertKind, AlertSubject, MemberName};
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, Finding, SubjectStatus, new_alert};
@@ -16,8 +16,7 @@ const CHECKS_MIN: u32 = 3;
 
 #[derive(Clone, Debug)]
 pub struct MemberClock {
-    /// The role and the name, such as `server s1` or `node n2`.
-    pub member: String,
+    pub member: MemberName,
     pub is_leader: bool,
     /// Milliseconds by which the clock is ahead of the leader's. `None` if the member is unreachable.
     pub offset_ms: Option<i64>,
@@ -26,7 +25,7 @@ pub struct MemberClock {
 /// Remembers for how many checks each member's clock has been wrong, and since when.
 #[derive(Debug, Default)]
 pub struct SkewDetector {
-    skewed: BTreeMap<String, (u32, Timestamp)>,
+    skewed: BTreeMap<AlertSubject, (u32, Timestamp)>,
 }
 
 impl SkewDetector {
@@ -36,7 +35,8 @@ impl SkewDetector {
     /// time. The leader is then reported, and the members of that majority are not.
     pub fn check(&mut self, clocks: &[MemberClock], now: Timestamp) -> Vec<Finding> {
         let majority = majority_offset(clocks).filter(|offset| offset.unsigned_abs() > SKEW_MAX_MS);
-        let leader = clocks.iter().find(|clock| clock.is_leader).map_or("", |clock| &clock.member);
+        let leader = clocks.iter().find(|clock| clock.is_leader);
+        let leader = leader.map(|clock| clock.member.to_string()).unwrap_or_default();
         let before = std::mem::take(&mut self.skewed);
         // A reinstalled host leaves a second node of the same name, which has no measurement.
         let mut members = BTreeMap::new();
@@ -47,7 +47,7 @@ impl SkewDetector {
             }
         }
         let finding = |clock: &MemberClock| {
-            let subject = format!("clock of {}", clock.member);
+            let subject = AlertSubject::Clock(clock.member.clone());
             let Some(offset_ms) = clock.offset_ms else { return Some((subject, SubjectStatus::Unknown)) };
             let skew_ms = offset_ms.saturating_sub(majority.unwrap_or(0));
             let (checks, since) = before.get(&subject).copied().unwrap_or((0, now));
@@ -64,7 +64,9 @@ impl SkewDetector {
             };
             let mut alert =
                 new_alert(AlertKind::ClockSkew, subject, since, summary(clock, skew_ms, &reference));
-            alert.node = clock.member.strip_prefix("node ").map(str::to_owned);
+            if let MemberName::Node(name) = &clock.member {
+                alert.node = Some(name.clone());
+            }
             alert.next = "timedatectl".to_owned();
             Some(Condition::from(alert).into())
         };
@@ -101,7 +103,7 @@ mod tests {
     /// Checks the offsets of servers s0, s1 and so on, of which s0 leads. Returns the alerts.
     fn check(detector: &mut SkewDetector, offsets: &[i64]) -> Vec<String> {
         let clock = |(number, offset): (usize, &i64)| MemberClock {
-            member: format!("server s{number}"),
+            member: MemberName::Server(format!("s{number}")),
             is_leader: number == 0,
             offset_ms: Some(*offset),
         };

@@ -7,7 +7,8 @@ use proto::catalog::UNREACHABLE_PREFIX;
 use proto::ids::JobKey;
 use proto::ingress::CopyState;
 use proto::model::{
-    Alert, AlertKind, JobAlerts, Liveness, MonitoredKind, MonitoredState, Reason, RunStatus, Severity,
+    Alert, AlertKind, AlertSubject, JobAlerts, Liveness, MonitoredKind, MonitoredState, Reason, RunStatus,
+    Severity,
 };
 use proto::time::Timestamp;
 
@@ -20,8 +21,6 @@ use crate::state::{Alloc, LinkFault, NodeRecord, State, list_some};
 
 /// How long a node-lost alert waits for the node's allocations to be replaced and become healthy.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The alert subject used when many nodes are lost at once.
-const MASS_LOSS_SUBJECT: &str = "cluster nodes";
 /// Maximum number of groups or nodes listed in the details of an alert.
 pub(super) const MAX_LISTED: usize = 10;
 /// Maximum number of current causes of a subject. The most serious and the most recent ones are kept.
@@ -56,7 +55,7 @@ pub struct ObservedCause {
     pub is_outage: bool,
     /// The subject that explains this cause, such as a lost node. The cause does not count while that subject
     /// fires and its alert goes to the same channels.
-    pub caused_by: Option<String>,
+    pub caused_by: Option<AlertSubject>,
     /// When the cause ended, if that was before an alert recorded it. It is notified unless a rule requires it to
     /// last longer.
     pub ended: Option<Timestamp>,
@@ -119,7 +118,7 @@ pub enum SubjectStatus {
 
 /// Creates an alert with no id and no notifications sent.
 #[must_use]
-pub fn new_alert(kind: AlertKind, subject: String, since: Timestamp, summary: String) -> Alert {
+pub fn new_alert(kind: AlertKind, subject: AlertSubject, since: Timestamp, summary: String) -> Alert {
     Alert {
         id: 0,
         subject,
@@ -151,15 +150,15 @@ pub fn new_alert(kind: AlertKind, subject: String, since: Timestamp, summary: St
 }
 
 #[must_use]
-pub fn subject_of_job(key: &JobKey) -> String {
-    format!("job {}/{}", key.namespace, key.name)
+pub fn subject_of_job(key: &JobKey) -> AlertSubject {
+    AlertSubject::Job(key.clone())
 }
 
 /// Returns the subject under which the loss of a node is reported.
-pub(super) fn subject_of_loss(state: &State, node: &NodeRecord) -> String {
+pub(super) fn subject_of_loss(state: &State, node: &NodeRecord) -> AlertSubject {
     match is_in_mass_loss(state, node) {
-        true => MASS_LOSS_SUBJECT.to_owned(),
-        false => format!("node {}", node.identity.name),
+        true => AlertSubject::MassLoss,
+        false => AlertSubject::Node(node.identity.name.clone()),
     }
 }
 
@@ -209,7 +208,7 @@ pub fn node_lost(state: &State, node: &NodeRecord) -> Option<Condition> {
         }
         None => format!("node {name} is lost: {outcome}"),
     };
-    let mut alert = new_alert(AlertKind::NodeLost, format!("node {name}"), node.since, summary);
+    let mut alert = new_alert(AlertKind::NodeLost, AlertSubject::Node(name.clone()), node.since, summary);
     alert.node = Some(name.clone());
     alert.next = format!("minijob node status {name}");
     let more = down.len().saturating_sub(MAX_LISTED);
@@ -251,7 +250,7 @@ fn mass_loss(state: &State, now: Timestamp) -> Option<Condition> {
     let mut names: Vec<String> = pause.nodes.iter().map(|node| state.node_name(*node)).collect();
     names.sort_unstable();
     let summary = crate::controllers::mass_loss::pause_warning(pause, state.settings.reschedule_pause, now);
-    let mut alert = new_alert(AlertKind::MassLoss, MASS_LOSS_SUBJECT.to_owned(), pause.since, summary);
+    let mut alert = new_alert(AlertKind::MassLoss, AlertSubject::MassLoss, pause.since, summary);
     alert.details = vec![format!("lost: {}", list_some(&names, MAX_LISTED))];
     alert.next = "minijob node list".to_owned();
     let mut nodes: Vec<_> = pause.nodes.iter().filter_map(|node| state.nodes.get(node)).collect();
@@ -262,7 +261,7 @@ fn mass_loss(state: &State, now: Timestamp) -> Option<Condition> {
 }
 
 /// An alert subject and its status.
-pub type Finding = (String, SubjectStatus);
+pub type Finding = (AlertSubject, SubjectStatus);
 
 impl From<Condition> for Finding {
     fn from(condition: Condition) -> Self {
@@ -284,7 +283,8 @@ fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl It
     });
 
     reported.map(move |resource| {
-        let subject = format!("{} {}@{name}", resource.kind.as_str(), resource.name);
+        let subject =
+            AlertSubject::Monitored { kind: resource.kind, name: resource.name.clone(), node: name.clone() };
         // A duplicate agent is often the reason why the node is down.
         if node.liveness != Liveness::Up && resource.name != crate::state::admission::DUPLICATE_AGENT {
             return (subject, SubjectStatus::Unknown);
@@ -334,7 +334,8 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let channels = state.alerts.channels.iter().filter_map(|(name, outbox)| {
         let (since, message) = outbox.failing.as_ref()?;
         let summary = format!("cannot deliver to channel {name}: {message}");
-        let mut alert = new_alert(AlertKind::ChannelDown, format!("channel {name}"), *since, summary);
+        let mut alert =
+            new_alert(AlertKind::ChannelDown, AlertSubject::Channel(name.clone()), *since, summary);
         alert.next = format!("minijob alert test {name}");
         Some(alert.into())
     });
@@ -379,7 +380,7 @@ mod tests {
             let found = evaluate_cluster(&world.state, world.state.now);
             found
                 .into_iter()
-                .find(|(subject, _)| subject.starts_with("disk /@"))
+                .find(|(subject, _)| subject.to_string().starts_with("disk /@"))
                 .expect("a finding for the disk")
                 .1
         };

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::model::{AlertKind, AllocState, ExitReason, MonitoredKind};
+use proto::model::{AlertKind, AlertSubject, AllocState, ExitReason};
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, Finding, MAX_LISTED, ObservedCause, SubjectStatus, new_alert};
@@ -26,8 +26,8 @@ pub(super) fn services_due_at(interruption: &Interruption) -> Timestamp {
     interruption.at.plus(if is_reboot { REPORT_DELAY } else { DOCKER_RESTART_TIME })
 }
 
-fn subject(node: &NodeRecord) -> String {
-    format!("restart {}", node.identity.name)
+fn subject(node: &NodeRecord) -> AlertSubject {
+    AlertSubject::Restart(node.identity.name.clone())
 }
 
 /// Returns when the slot of an interrupted allocation must be healthy again, or `None` if it is or no longer has to be.
@@ -63,7 +63,7 @@ pub(super) fn findings(state: &State, now: Timestamp) -> Vec<Finding> {
         let mut condition = condition(state, node, interruption, &down);
         if interruption.follows_loss {
             // The alert for the lost node stays open until its jobs are back, and is the only one that notifies.
-            findings.push((format!("node {}", node.identity.name), SubjectStatus::Unknown));
+            findings.push((AlertSubject::Node(node.identity.name.clone()), SubjectStatus::Unknown));
             condition.not_before = Some(now.plus(REPORT_DELAY));
         } else if node.has_docker_outage() && interruption.reason == ExitReason::DockerRestarted {
             // It has not restarted yet. The node's condition and the jobs that are down have their own alerts.
@@ -112,7 +112,7 @@ pub(super) fn explanation(
     record: &JobRecord,
     problem: &JobProblem,
     now: Timestamp,
-) -> Option<String> {
+) -> Option<AlertSubject> {
     let awaited = |alloc: &Alloc| {
         let mut slot = [alloc].into_iter().chain(alloc.previous.and_then(|id| state.allocs.get(id)));
         slot.find_map(|alloc| {
@@ -149,7 +149,7 @@ pub(super) fn explanation(
 }
 
 /// Returns the subject of the node's condition if the problem is that Docker does not respond.
-pub(super) fn docker_outage(state: &State, problem: &JobProblem) -> Option<String> {
+pub(super) fn docker_outage(state: &State, problem: &JobProblem) -> Option<AlertSubject> {
     let alloc = state.allocs.get(problem.alloc.filter(|_| problem.id.ends_with(DOCKER_DAEMON))?)?;
-    Some(format!("{} docker@{}", MonitoredKind::Agent.as_str(), state.nodes.get(&alloc.node)?.identity.name))
+    Some(AlertSubject::agent_condition("docker", &state.nodes.get(&alloc.node)?.identity.name))
 }

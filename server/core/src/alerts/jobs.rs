@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::ids::NodeId;
 use proto::ingress::CopyState;
-use proto::model::{Alert, AlertKind, DEFAULT_NAMESPACE, Health, Liveness, Reason, Severity};
+use proto::model::{Alert, AlertKind, AlertSubject, DEFAULT_NAMESPACE, Health, Liveness, Reason, Severity};
 use proto::names::group_name;
 use proto::time::Timestamp;
 
@@ -298,7 +298,7 @@ impl Evaluation<'_> {
     }
 
     /// Returns the subject of a node loss if the allocations that a group cannot place are all lost ones.
-    fn loss_behind_wait(&self, group: &str) -> Option<String> {
+    fn loss_behind_wait(&self, group: &str) -> Option<AlertSubject> {
         let (state, record) = (self.state, self.record);
         let wait = record.group(group)?.wait.as_ref()?;
         let slots = record.lost.iter().filter(|(name, ..)| **name == *group);

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use proto::model::{AlertKind, MonitoredKind};
+use proto::model::{AlertKind, AlertSubject};
 
 use super::conditions::{Condition, Finding, MAX_LISTED, SubjectStatus, new_alert, services_planned_until};
 use crate::health::{JobProblem, NETWORK};
 use crate::state::{LinkFault, LinkReport, NodeRecord, State, list_some};
 
-fn subject_of(node: &NodeRecord) -> String {
-    format!("{} tunnel@{}", MonitoredKind::Agent.as_str(), node.identity.name)
+fn subject_of(node: &NodeRecord) -> AlertSubject {
+    AlertSubject::agent_condition("tunnel", &node.identity.name)
 }
 
 /// Returns the subject of the node's alert if the problem is that clients may not reach that node.
-pub(super) fn explanation(state: &State, problem: &JobProblem) -> Option<String> {
+pub(super) fn explanation(state: &State, problem: &JobProblem) -> Option<AlertSubject> {
     let alloc = state.allocs.get(problem.alloc.filter(|_| problem.id.ends_with(NETWORK))?)?;
     Some(subject_of(state.nodes.get(&alloc.node)?))
 }
@@ -57,11 +57,9 @@ fn unreachable(state: &State, node: &NodeRecord, reports: &[LinkReport<'_>]) -> 
 }
 
 /// Returns the subject of the fault that explains the reports, if that has an alert of its own.
-fn underlying_subject(node: &NodeRecord, reports: &[LinkReport<'_>]) -> Option<String> {
+fn underlying_subject(node: &NodeRecord, reports: &[LinkReport<'_>]) -> Option<AlertSubject> {
     let subject_of_fault = |node: &NodeRecord| match node.link_fault()? {
-        fault @ LinkFault::Flapping => {
-            Some(format!("{} {}@{}", MonitoredKind::Agent.as_str(), fault.name(), node.identity.name))
-        }
+        fault @ LinkFault::Flapping => Some(AlertSubject::agent_condition(fault.name(), &node.identity.name)),
         LinkFault::Isolated => Some(subject_of(node)),
         LinkFault::Partitioned => None,
     };
@@ -71,7 +69,7 @@ fn underlying_subject(node: &NodeRecord, reports: &[LinkReport<'_>]) -> Option<S
         Some(LinkFault::Isolated) => None,
         // A node that is cut off in both directions reports all of its peers.
         Some(LinkFault::Partitioned) | None => {
-            let of_peers: Option<Vec<String>> =
+            let of_peers: Option<Vec<AlertSubject>> =
                 reports.iter().map(|report| subject_of_fault(report.peer)).collect();
             of_peers?.pop()
         }

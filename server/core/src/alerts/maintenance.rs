@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::ids::JobKey;
-use proto::model::{AlertKind, Desired, Liveness, StopReason};
+use proto::model::{AlertKind, AlertSubject, Desired, Liveness, StopReason};
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, Finding, SubjectStatus, new_alert};
@@ -83,7 +83,7 @@ impl<'s> Search<'s> {
 pub(super) fn overdue(node: &NodeRecord, now: Timestamp) -> Option<Finding> {
     let (name, drain) = (&node.identity.name, node.drain.as_ref()?);
     let until = node.maintenance_until.filter(|until| *until <= now && !node.is_replaced())?;
-    let subject = format!("maintenance {name}");
+    let subject = AlertSubject::Maintenance(name.clone());
     if node.liveness == Liveness::Down {
         return Some((subject, SubjectStatus::Unknown));
     }

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use proto::model::{Alert, AlertKind, MonitoredKind, Reason};
+use proto::ids::JobKey;
+use proto::model::{Alert, AlertKind, AlertSubject, MonitoredKind, Reason};
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, MAX_CAUSES, ObservedCause, new_alert, subject_of_job};
@@ -12,7 +13,7 @@ use crate::state::{JobRecord, OomSeries, State};
 pub(super) fn oom_kills(state: &State, record: &JobRecord, now: Timestamp) -> Option<Condition> {
     let key = &record.key;
     let cause = |series: &OomSeries| {
-        let subject = format!("memory {}/{}", key.namespace, key.name);
+        let subject = AlertSubject::OomKills(JobKey::clone(key));
         let node = state.node_name(series.node);
         let summary = format!("{key}: {}", series.describe(&node));
         let alert = Alert {
@@ -44,7 +45,7 @@ pub(super) fn near_limits(state: &State) -> impl Iterator<Item = Condition> {
             let alloc = allocs.find(|it| it.node == node.identity.id);
             let Some(record) = alloc.and_then(|alloc| state.jobs.get(&alloc.job)) else { continue };
             let (key, summary) = (&record.key, reported.down_message(&node.identity.name));
-            let subject = format!("memory {}/{} limit", key.namespace, key.name);
+            let subject = AlertSubject::MemoryLimit(JobKey::clone(key));
             let alert = Alert {
                 namespace: Some(key.namespace.clone()),
                 job: Some(key.name.clone()),

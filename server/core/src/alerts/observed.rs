@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::JobKey;
-use proto::model::Reason;
+use proto::model::{AlertSubject, Reason};
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, Finding, SubjectStatus, evaluate_cluster, evaluate_job, subject_of_job};
@@ -15,11 +15,11 @@ use crate::state::State;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
     /// Current problems, by subject.
-    pub firing: BTreeMap<String, Condition>,
+    pub firing: BTreeMap<AlertSubject, Condition>,
     /// Subjects that are starting or unreachable. Their alerts neither fire nor resolve.
-    pub unknown: BTreeSet<String>,
+    pub unknown: BTreeSet<AlertSubject>,
     /// Subjects that have recovered and still have an open alert.
-    pub resolved: BTreeMap<String, Resolved>,
+    pub resolved: BTreeMap<AlertSubject, Resolved>,
     /// One-time notifications, such as a task start.
     pub one_shots: Vec<Condition>,
     /// Jobs that can get a problem without an event, such as a held schedule or an overdue run.
@@ -40,7 +40,7 @@ impl Observed {
     /// Returns the jobs whose status can change with time alone, without an event.
     pub fn jobs_to_recheck(&self) -> impl Iterator<Item = JobKey> {
         let subjects = self.firing.keys().chain(&self.unknown).chain(self.resolved.keys());
-        subjects.filter_map(|subject| job_of(subject)).chain(self.watched.iter().cloned())
+        subjects.filter_map(job_of).chain(self.watched.iter().cloned())
     }
 
     pub fn update_job(&mut self, state: &State, key: &JobKey, now: Timestamp) {
@@ -67,9 +67,10 @@ impl Observed {
     pub fn update_cluster(&mut self, state: &State, mut found: Vec<Finding>, now: Timestamp) {
         found.extend(evaluate_cluster(state, now));
         super::hosts::merge(state, &mut found, &self.server_nodes);
-        let present: BTreeSet<&String> = found.iter().map(|(subject, _)| subject).collect();
-        let is_gone = |subject: &&String| job_of(subject).is_none() && !present.contains(subject);
-        let gone: Vec<String> = self.firing.keys().chain(&self.unknown).filter(is_gone).cloned().collect();
+        let present: BTreeSet<&AlertSubject> = found.iter().map(|(subject, _)| subject).collect();
+        let is_gone = |subject: &&AlertSubject| job_of(subject).is_none() && !present.contains(subject);
+        let gone: Vec<AlertSubject> =
+            self.firing.keys().chain(&self.unknown).filter(is_gone).cloned().collect();
         // A job whose problem was explained by one of these subjects may have recovered with it.
         let is_explained = |condition: &Condition| {
             condition.causes.iter().any(|cause| cause.caused_by.as_ref().is_some_and(|it| gone.contains(it)))
@@ -79,8 +80,12 @@ impl Observed {
             self.update_job(state, &key, now);
         }
         for subject in gone {
-            let node = subject.strip_prefix("node ").or_else(|| Some(subject.rsplit_once('@')?.1));
-            let is_purged = node.is_some_and(|name| state.nodes.named(name).next().is_none());
+            let is_purged = match &subject {
+                AlertSubject::Node(node) | AlertSubject::Monitored { node, .. } => {
+                    state.nodes.named(node).next().is_none()
+                }
+                _ => false,
+            };
             let reason = if is_purged { Reason::Purged } else { Reason::None };
             self.record(subject, SubjectStatus::Resolved(reason), now);
         }
@@ -88,7 +93,7 @@ impl Observed {
             self.record(subject, status, now);
         }
         // An alert that an earlier leader opened, and whose problem this leader has not seen, counts as resolved from now.
-        let open: BTreeSet<&String> = state.alerts.open.values().map(|alert| &alert.subject).collect();
+        let open: BTreeSet<&AlertSubject> = state.alerts.open.values().map(|alert| &alert.subject).collect();
         for subject in &open {
             if !self.firing.contains_key(*subject) && !self.unknown.contains(*subject) {
                 let resolved = Resolved { since: now, reason: Reason::None };
@@ -98,7 +103,7 @@ impl Observed {
         self.resolved.retain(|subject, _| open.contains(subject));
     }
 
-    fn record(&mut self, subject: String, status: SubjectStatus, now: Timestamp) {
+    fn record(&mut self, subject: AlertSubject, status: SubjectStatus, now: Timestamp) {
         let before = self.firing.remove(&subject);
         let had_problem = self.unknown.remove(&subject) || before.is_some();
         match status {
@@ -139,7 +144,9 @@ fn keep_times(condition: &mut Condition, before: &Condition, now: Timestamp) {
     }
 }
 
-fn job_of(subject: &str) -> Option<JobKey> {
-    let (namespace, name) = subject.strip_prefix("job ")?.split_once('/')?;
-    Some(JobKey::new(namespace, name))
+fn job_of(subject: &AlertSubject) -> Option<JobKey> {
+    match subject {
+        AlertSubject::Job(key) => Some(key.clone()),
+        _ => None,
+    }
 }

@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use proto::model::{Alert, AlertKind, DeploymentStatus};
+use proto::ids::JobKey;
+use proto::model::{Alert, AlertKind, AlertSubject, DeploymentStatus};
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, Finding, SubjectStatus, new_alert};
@@ -47,7 +48,7 @@ pub(super) fn outdated_secrets(state: &State, record: &JobRecord, now: Timestamp
     };
     let names: Vec<&str> = service_pins(&current.job).into_keys().filter(is_behind).collect();
     let first = SecretId::new(&key.namespace, *names.first()?);
-    let subject = format!("secrets {}/{}", key.namespace, key.name);
+    let subject = AlertSubject::Secrets(JobKey::clone(key));
     if current.deployment.status() == DeploymentStatus::Running {
         return Some((subject, SubjectStatus::Unknown));
     }
@@ -75,7 +76,7 @@ fn failed_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Optio
         _ => AlertKind::DeploymentFailed,
     };
     let view = deployment_view(state, record, version, now);
-    let subject = format!("deployment {}/{} v{}", key.namespace, key.name, version.version);
+    let subject = AlertSubject::Deployment { job: JobKey::clone(key), version: version.version };
     let mut alert = new_alert(kind, subject, since, format!("{key}: {}: {}", view.message, failure.message));
     alert.details = view.notes;
     alert.tail = truncate_tail(&failure.tail).to_owned();
@@ -86,7 +87,7 @@ fn failed_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Optio
 fn blocked_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Option<Alert> {
     let (key, current) = (&record.key, Some(record.current()).filter(|it| it.deployment.is_blocked())?);
     let view = deployment_view(state, record, current, now);
-    let subject = format!("blocked deployment {}/{}", key.namespace, key.name);
+    let subject = AlertSubject::BlockedDeployment(JobKey::clone(key));
     let summary = format!("{key}: {}", view.message);
     let mut alert = new_alert(AlertKind::RolloutHalted, subject, current.deployment.progress_at, summary);
     alert.details = view.notes;
@@ -97,7 +98,7 @@ fn blocked_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Opti
 fn halted_rollout(record: &JobRecord, group: &str, halt: &Halt) -> Alert {
     let key = &record.key;
     let summary = halt_message(record, group, halt);
-    let subject = format!("rollout {}/{} {group}", key.namespace, key.name);
+    let subject = AlertSubject::Rollout { job: JobKey::clone(key), group: group.to_owned() };
     let mut alert = new_alert(AlertKind::RolloutHalted, subject, halt.since, summary);
     alert.tail = truncate_tail(&halt.failure.tail).to_owned();
     alert.next = format!("minijob events {key}");

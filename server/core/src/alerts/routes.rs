@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::ingress::RouteEntry;
-use proto::model::{AlertKind, RouteTls};
+use proto::model::{AlertKind, AlertSubject, RouteTls};
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, Finding, new_alert};
@@ -42,7 +42,8 @@ impl Evaluation<'_> {
         &self,
         in_secret: impl Fn(&RouteEntry) -> Option<(Timestamp, Timestamp)>,
     ) -> Option<Condition> {
-        let (host, subject) = (&self.entry.route.host, format!("tls {}", self.entry.route.host));
+        let host = &self.entry.route.host;
+        let subject = AlertSubject::RouteCertificate(host.clone());
         let (validity, failure) = match &self.entry.route.tls {
             RouteTls::None => return None,
             RouteTls::Secrets { .. } => (in_secret(self.entry), None),
@@ -65,7 +66,7 @@ impl Evaluation<'_> {
             .then(|| self.condition(AlertKind::CertificateFailing, subject, summary, ""))
     }
 
-    fn condition(&self, kind: AlertKind, subject: String, summary: String, detail: &str) -> Condition {
+    fn condition(&self, kind: AlertKind, subject: AlertSubject, summary: String, detail: &str) -> Condition {
         let (mut alert, job) = (new_alert(kind, subject, self.now, summary), self.entry.job());
         (alert.namespace, alert.job) = job.map(|job| (job.namespace.clone(), job.name.clone())).unzip();
         alert.next = "minijob ingress status".to_owned();

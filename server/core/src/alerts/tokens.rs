@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::model::AlertKind;
+use proto::model::{AlertKind, AlertSubject};
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, new_alert};
@@ -19,7 +19,7 @@ pub(super) fn expiring(token: &ApiToken, now: Timestamp) -> Option<Condition> {
     let (name, has_expired) = (&token.spec.name, token.has_expired(now));
     let verb = if has_expired { "expired" } else { "expires" };
     let summary = format!("API token `{name}` {verb} at {at}");
-    let mut alert = new_alert(AlertKind::TokenExpiring, format!("token {name}"), now, summary);
+    let mut alert = new_alert(AlertKind::TokenExpiring, AlertSubject::Token(name.clone()), now, summary);
     alert.details = vec![format!("if it is no longer needed, run `minijob token revoke {name}`")];
     alert.next = format!("minijob token rotate {name}");
     Some(Condition::with_causes(alert, [verb]))

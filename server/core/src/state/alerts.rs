@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 use proto::ids::Revision;
-use proto::model::{Action, Alert, Message, Mute};
+use proto::model::{Action, Alert, AlertSubject, Message, Mute};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +98,7 @@ fn is_one_shot(message: &Message) -> bool {
     message.alerts.iter().all(|alert| alert.kind.is_one_shot())
 }
 
-fn subjects(message: &Message) -> impl Iterator<Item = &String> {
+fn subjects(message: &Message) -> impl Iterator<Item = &AlertSubject> {
     message.alerts.iter().map(|alert| &alert.subject)
 }
 
@@ -150,8 +150,7 @@ pub enum AlertChange {
     },
     /// Mutes or unmutes the notifications for a subject.
     Mute {
-        /// `job default/web`, `node n2`, or `*`.
-        subject: String,
+        subject: AlertSubject,
         /// The end of the mute. `None` unmutes the subject.
         until: Option<Timestamp>,
         /// The user who requested the change, if different from the command's actor.
@@ -174,7 +173,7 @@ impl Alerts {
 
     /// Returns the time until which `subject` is muted, or `None` if it is not muted.
     #[must_use]
-    pub fn muted_until(&self, subject: &str, now: Timestamp) -> Option<Timestamp> {
+    pub fn muted_until(&self, subject: &AlertSubject, now: Timestamp) -> Option<Timestamp> {
         let mutes = self.mutes.iter().filter(|mute| mute.covers(subject));
         mutes.map(|mute| mute.until).filter(|until| *until > now).max()
     }

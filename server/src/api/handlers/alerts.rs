@@ -9,8 +9,7 @@ use proto::api::alerts::{
     AcknowledgeAlert, ExportAlerts, ListAlerts, ListChats, MuteAlerts, PutAlerts, TestChannel,
 };
 use proto::error::Error;
-use proto::ids::JobKey;
-use proto::model::{Action, AlertKind, Message};
+use proto::model::{Action, AlertKind, AlertSubject, Message};
 use proto::units::parse_duration;
 use proto::view::{AlertList, ChatList, WriteResult};
 use server_core::alerts::conditions;
@@ -40,9 +39,10 @@ impl Handler for ListAlerts {
         }
         if caller.is_scoped() {
             list.items.retain(|alert| views::job_of_alert(alert).is_some_and(|key| caller.can_see(&key)));
-            let job =
-                |subject: &str| subject.strip_prefix("job ")?.split_once('/').map(|(a, b)| JobKey::new(a, b));
-            list.mutes.retain(|mute| job(&mute.subject).is_none_or(|key| caller.can_see(&key)));
+            list.mutes.retain(|mute| match &mute.subject {
+                AlertSubject::Job(key) => caller.can_see(key),
+                _ => true,
+            });
             // A receiver's error can quote the notification.
             list.channels.iter_mut().for_each(|channel| channel.message.clear());
         }
@@ -138,7 +138,8 @@ impl Handler for TestChannel {
         let now = cluster.now();
         cluster.audit(caller, "alert test", name).await?;
         let summary = format!("test notification for channel {name}, sent by {}", caller.actor);
-        let alert = conditions::new_alert(AlertKind::Test, format!("channel {name}"), now, summary);
+        let alert =
+            conditions::new_alert(AlertKind::Test, AlertSubject::Channel(name.to_owned()), now, summary);
         let id = format!("{}-test-{}", cluster_epoch(&state), now.0);
         let alerts = vec![alert];
         let message =
@@ -161,7 +162,7 @@ impl Handler for TestChannel {
             Err(error) => AlertChange::Failing { channel, message: error.error.clone() },
         };
         cluster.propose(Kind::ChangeAlerts(Box::new(change))).await?;
-        delivered.map_err(|error| delivery_error(&format!("channel {name}"), error))?;
+        delivered.map_err(|error| delivery_error(&AlertSubject::Channel(name.to_owned()), error))?;
         Ok(WriteResult { changed: false, revision: state.revision, ..WriteResult::default() })
     }
 }
@@ -231,12 +232,12 @@ impl Handler for MuteAlerts {
         let target = self.target.as_str();
         let key = call.caller.job_key(&self.namespace, target)?;
         let node_name = target.strip_prefix("node ").unwrap_or(target);
-        let node = format!("node {node_name}");
+        let node = AlertSubject::Node(node_name.to_owned());
         // A purged node may still have a mute.
         let is_muted = || state.alerts.mutes.iter().any(|mute| mute.subject == node);
         let subject = if target == "*" {
             call.caller.require(Capability::Operator)?;
-            target.to_owned()
+            AlertSubject::All
         } else if state.jobs.get(&key).is_some() && call.caller.can_see(&key) {
             conditions::subject_of_job(&key)
         } else if state.nodes.named(node_name).next().is_some() || (time.is_none() && is_muted()) {

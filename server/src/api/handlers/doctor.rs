@@ -3,7 +3,7 @@
 use proto::api::cluster::Diagnose;
 use proto::error::Error;
 use proto::ingress::TrafficByRoute;
-use proto::model::{Alert, AlertKind, Liveness};
+use proto::model::{Alert, AlertKind, AlertSubject, Liveness};
 use proto::view::{Diagnosis, DiagnosisList, Topic};
 use server_core::alerts::conditions::SubjectStatus;
 use server_core::state::State;
@@ -110,7 +110,7 @@ fn of_alert(alert: Alert) -> Option<Diagnosis> {
         ),
         _ if alert.node.is_some() => return None,
         AlertKind::DiskPressure => (Topic::Disks, "free space on the disk of that server's data directory"),
-        AlertKind::CertificateExpiring if alert.subject.starts_with("tls ") => (
+        AlertKind::CertificateExpiring if matches!(alert.subject, AlertSubject::RouteCertificate(_)) => (
             Topic::Certificates,
             "run `minijob ingress retry JOB`, or set the secrets of your own certificate",
         ),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use jobspec::alertfile;
 use proto::ids::JobKey;
-use proto::model::Alert;
+use proto::model::{Alert, AlertSubject};
 use proto::view::{AlertList, ChannelView};
 use server_core::alerts::conditions::{SubjectStatus, evaluate_cluster, evaluate_job, subject_of_job};
 use server_core::alerts::describe;
@@ -20,7 +20,7 @@ pub fn alert_list(state: &State) -> AlertList {
     let mut items: Vec<_> = alerts.open.values().map(|alert| alert.as_ref().clone()).collect();
     // A stored alert is not updated for every change of its text, so describe the current state.
     let others = if items.is_empty() { Vec::new() } else { evaluate_cluster(state, state.now) };
-    let mut others: BTreeMap<String, SubjectStatus> = others.into_iter().collect();
+    let mut others: BTreeMap<AlertSubject, SubjectStatus> = others.into_iter().collect();
     for alert in &mut items {
         // The alerts of a deployment or a rollout do not depend on the health of the job.
         let key = job_of_alert(alert).filter(|key| alert.subject == subject_of_job(key));

@@ -2,7 +2,7 @@
 
 use askama::Template;
 use proto::links;
-use proto::model::{Alert, Mute};
+use proto::model::{Alert, AlertSubject, Mute};
 use proto::text::format_duration;
 use proto::view::{AlertList, ChannelView};
 
@@ -59,18 +59,17 @@ impl Alerts {
 
     /// Starts a request that mutes or unmutes a subject. Returns `None` if the viewer may not, or if the subject is
     /// not a job, a node or `*`.
-    fn mute_request(&self, label: &str, subject: &str) -> Option<Action> {
-        let (namespace, target) = match subject.split_once(' ') {
-            Some(("job", key)) if self.viewer.can_mute => key.split_once('/')?,
-            Some(("node", name)) if self.viewer.can_operate && !name.contains(' ') => ("", subject),
-            None if subject == "*" && self.viewer.can_operate => ("", subject),
+    fn mute_request(&self, label: &str, subject: &AlertSubject) -> Option<Action> {
+        let (namespace, target) = match subject {
+            AlertSubject::Job(key) if self.viewer.can_mute => (key.namespace.as_str(), key.name.clone()),
+            AlertSubject::Node(_) | AlertSubject::All if self.viewer.can_operate => ("", subject.to_string()),
             _ => return None,
         };
         let action = Action::post(label, "/v1/mutes".to_owned());
-        Some(action.text("namespace", "", namespace).text("target", "", target))
+        Some(action.text("namespace", "", namespace).text("target", "", &target))
     }
 
-    fn mute(&self, label: &str, subject: &str) -> Option<Action> {
+    fn mute(&self, label: &str, subject: &AlertSubject) -> Option<Action> {
         let consequence = "No notification is sent until the mute ends, not even for a new problem.";
         let action =
             self.mute_request(label, subject)?.confirm(format!("Mute {}?", muted(subject)), consequence);
@@ -96,7 +95,7 @@ impl Alerts {
 impl Card<'_> {
     fn actions(&self) -> impl Iterator<Item = Action> {
         let Self { all, alert, .. } = self;
-        let mute = all.mute("Mute", &Mute::subject_for(&alert.subject));
+        let mute = all.mute("Mute", &alert.subject.mute_target());
         let mute = mute.filter(|_| all.list.mute_of(alert).is_none());
         [acknowledge(&all.viewer, alert), mute].into_iter().flatten().filter(|_| alert.ended.is_none())
     }
@@ -116,8 +115,8 @@ pub(super) fn acknowledge(viewer: &Viewer, alert: &Alert) -> Option<Action> {
     (viewer.can_mute && alert.acknowledged.is_none()).then_some(acknowledge)
 }
 
-pub(super) fn muted(subject: &str) -> &str {
-    if subject == "*" { "all alerts" } else { subject }
+pub(super) fn muted(subject: &AlertSubject) -> String {
+    if *subject == AlertSubject::All { "all alerts".to_owned() } else { subject.to_string() }
 }
 
 /// Names the channels that have received a resolved alert.

@@ -1,8 +1,9 @@
 //! The lines of the overview. A job, a node or a condition has one line, which includes its alert.
 
+use proto::ids::JobKey;
 use proto::links;
 use proto::model::ExitReason::{Exit, Stopped};
-use proto::model::{Alert, DeploymentStatus, Health, Liveness, MonitoredKind, MonitoredState};
+use proto::model::{Alert, AlertSubject, DeploymentStatus, Health, Liveness, MonitoredKind, MonitoredState};
 use proto::time::Timestamp;
 use proto::view::{AllocView, JobStatus, TaskView};
 
@@ -39,7 +40,7 @@ pub(super) struct Item {
     pub(super) links: Vec<(&'static str, String)>,
     pub(super) actions: Vec<Action>,
     /// The subjects of the alerts that report the same problem.
-    subjects: Vec<String>,
+    subjects: Vec<AlertSubject>,
 }
 
 impl Item {
@@ -90,14 +91,14 @@ impl Item {
         let may_roll_back = header.viewer.can_deploy && (waits || summary.health == Health::Failing);
         let back = header.roll_back().filter(|_| may_roll_back);
         let link = |tab: &'static str| (tab, format!("{url}/{}", tab.to_lowercase()));
-        let subject = |kind| format!("{kind} {}/{}", summary.namespace, summary.name);
+        let key = JobKey::new(&summary.namespace, &summary.name);
         Self {
             since: summary.down_since.or(Some(deployment.started_at)),
             next_at: summary.next_at.filter(|_| rank == Rank::Job),
             tail: exit.into_iter().chain(others).find(|tail| !tail.is_empty()).cloned().unwrap_or_default(),
             links: ["Logs", "Usage", "Events"].map(link).into(),
             actions: proceed.into_iter().chain(back).collect(),
-            subjects: ["job", "deployment", "memory"].map(subject).into(),
+            subjects: subjects_of_job(&key),
             ..Self::new(rank, badge, (header.name(), url), cause)
         }
     }
@@ -105,19 +106,25 @@ impl Item {
     fn of_alert(alert: &Alert) -> Self {
         let target = match alert.namespace.as_ref().zip(alert.job.as_ref()) {
             Some((namespace, job)) => (job_name(namespace, job), links::job(namespace, job)),
-            None => (alert.subject.clone(), links::alert(alert.id)),
+            None => (alert.subject.to_string(), links::alert(alert.id)),
         };
         // A job in a crash loop keeps its line while it is healthy for a moment.
-        let is_job = alert.subject.starts_with("job ");
-        let (rank, id) = if is_job { (Rank::Job, &target.0) } else { (Rank::Warning, &alert.subject) };
+        let is_job = matches!(alert.subject, AlertSubject::Job(_));
+        let (rank, id) =
+            if is_job { (Rank::Job, target.0.clone()) } else { (Rank::Warning, alert.subject.to_string()) };
         Self {
-            id: id.clone(),
+            id,
             since: Some(alert.since),
             tail: alert.tail.clone(),
             subjects: vec![alert.subject.clone()],
             ..Self::new(rank, Badge::severity(&alert.severity), target, alert.summary.clone())
         }
     }
+}
+
+/// Returns the subjects whose alerts belong to the line of a job.
+fn subjects_of_job(key: &JobKey) -> Vec<AlertSubject> {
+    vec![AlertSubject::Job(key.clone()), AlertSubject::OomKills(key.clone())]
 }
 
 /// Returns the node whose loss is the reason why a job cannot be placed.
@@ -142,8 +149,9 @@ impl Overview {
         let mut items: Vec<Item> = self.hosts().into_iter().chain(self.conditions()).collect();
         for header in &self.details {
             let job = Item::of_job(header);
-            let subject =
-                lost_node(&header.job).filter(|_| job.rank == Rank::Job).map(|node| format!("node {node}"));
+            let subject = lost_node(&header.job)
+                .filter(|_| job.rank == Rank::Job)
+                .map(|node| AlertSubject::Node(node.to_owned()));
             match items.iter_mut().find(|host| subject.as_ref().is_some_and(|it| host.subjects.contains(it)))
             {
                 Some(host) => {
@@ -156,8 +164,7 @@ impl Overview {
         for (key, since, cause) in &self.out_of_memory {
             let target = (job_name(&key.namespace, &key.name), links::job(&key.namespace, &key.name));
             if items.iter().all(|item| item.id != target.0) {
-                let subjects =
-                    ["job", "memory"].map(|kind| format!("{kind} {}/{}", key.namespace, key.name)).into();
+                let subjects = subjects_of_job(key);
                 let item = Item::new(Rank::Job, Badge::new(Tone::Warn, "memory"), target, cause.clone());
                 items.push(Item { since: Some(*since), subjects, ..item });
             }
@@ -182,18 +189,17 @@ impl Overview {
     /// A server and a node on one host share a line.
     fn hosts(&self) -> Vec<Item> {
         let down = |target, cause| Item::new(Rank::Host, Badge::new(Tone::Bad, "down"), target, cause);
-        let quorum = || "cluster quorum".to_owned();
         let mut servers: Vec<_> = self.servers.items.iter().filter(|server| !server.reachable).collect();
         let mut items = Vec::new();
 
         for node in self.nodes.items.iter().filter(|node| node.liveness == Liveness::Down).take(SHOWN) {
             let mut cause = format!("The agent at {} has stopped sending heartbeats.", node.address);
-            let mut subjects = vec![format!("node {}", node.name)];
+            let mut subjects = vec![AlertSubject::Node(node.name.clone())];
             let prefix = format!("{}:", node.address);
             for server in servers.extract_if(.., |it| it.name == node.name || it.address.starts_with(&prefix))
             {
                 cause += &format!(" Server {} on that host does not respond either.", server.name);
-                subjects.push(quorum());
+                subjects.push(AlertSubject::Quorum);
             }
             let item = down((format!("Node {}", node.name), links::node(&node.name)), cause);
             items.push(Item { since: Some(node.since), subjects, ..item });
@@ -202,7 +208,7 @@ impl Overview {
         for server in servers {
             let cause = format!("The server does not respond at {}.", server.address);
             let item = down((format!("Server {}", server.name), links::CLUSTER.to_owned()), cause);
-            items.push(Item { subjects: vec![quorum()], ..item });
+            items.push(Item { subjects: vec![AlertSubject::Quorum], ..item });
         }
         items
     }
@@ -216,7 +222,9 @@ impl Overview {
             let (kind, name, node) = (it.monitored.kind.as_str(), &it.monitored.name, &it.node_name);
             let target = (format!("{name} on {node}"), links::node(node));
             let item = Item::new(Rank::Warning, Badge::new(Tone::Warn, kind), target, it.monitored.reason());
-            Item { since: Some(it.monitored.since), subjects: vec![format!("{kind} {name}@{node}")], ..item }
+            let subject =
+                AlertSubject::Monitored { kind: it.monitored.kind, name: name.clone(), node: node.clone() };
+            Item { since: Some(it.monitored.since), subjects: vec![subject], ..item }
         })
     }
 }

@@ -42,7 +42,7 @@ fn alert_json(alert: &Alert, (update, severity): (u32, Severity), ends: Timestam
         }
     };
     label("alertname", Some("minijob"));
-    label("subject", Some(&alert.subject));
+    label("subject", Some(&alert.subject.to_string()));
     label("severity", Some(severity.as_str()));
     label("namespace", alert.namespace.as_deref());
     label("job", alert.job.as_deref());

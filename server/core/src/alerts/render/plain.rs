@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::model::{Action, Alert, AlertKind, Message, Reason, Severity};
+use proto::model::{Action, Alert, AlertKind, AlertSubject, Message, Reason, Severity};
 use proto::time::Timestamp;
 
 use super::Templated;
@@ -14,8 +14,10 @@ const MAX_TITLE_NAMES: usize = 3;
 #[must_use]
 pub fn headline(message: &Message, alert: &Alert) -> String {
     let duration = |until: Timestamp| format_duration(until.since(alert.since));
-    let name = alert.subject.strip_prefix("job ").unwrap_or(&alert.subject);
-    let name = name.strip_prefix("default/").unwrap_or(name);
+    let name = match &alert.subject {
+        AlertSubject::Job(key) => key.to_string(),
+        other => other.to_string(),
+    };
     match message.action {
         Action::Firing | Action::SeverityRaised | Action::Test => alert.summary.clone(),
         Action::Repeat => format!("still firing after {}: {}", duration(message.at), alert.summary),
@@ -70,10 +72,7 @@ pub fn title(message: &Message) -> String {
     {
         return headline(message, alert);
     }
-    let label = |alert: &Alert| {
-        let name = alert.subject.split_once(' ').map_or("", |(_, name)| name);
-        alert.job.as_deref().unwrap_or(name).to_owned()
-    };
+    let label = |alert: &Alert| alert.job.clone().or_else(|| alert.subject.label()).unwrap_or_default();
     let mut names: Vec<String> = message.alerts.iter().take(MAX_TITLE_NAMES).map(label).collect();
     let all = message.alerts.len() + message.more;
     let more = if all > names.len() { format!(" and {} more", all - names.len()) } else { String::new() };

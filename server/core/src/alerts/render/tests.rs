@@ -50,7 +50,12 @@ fn recovery_title_names_subject_and_duration() {
         vec![Alert { ended, notification_count: 1, ..alert(1, "j1: exit code 1") }],
     );
     assert_eq!(title(&over), "j1 recovered after 4m 10s");
-    let node = Alert { kind: AlertKind::NodeLost, subject: "node n2".into(), ended, ..alert(1, "") };
+    let node = Alert {
+        kind: AlertKind::NodeLost,
+        subject: proto::model::AlertSubject::Node("n2".into()),
+        ended,
+        ..alert(1, "")
+    };
     assert_eq!(title(&message(Action::Resolved, vec![node])), "node n2 is back after 4m 10s");
 }
 

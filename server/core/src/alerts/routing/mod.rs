@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jobspec::alertfile::{Alerting, Channel, Routing};
-use proto::model::{ALERTS_PER_MESSAGE, Action, Alert, AlertKind, Message, Reason, Severity};
+use proto::model::{ALERTS_PER_MESSAGE, Action, Alert, AlertKind, AlertSubject, Message, Reason, Severity};
 use proto::time::Timestamp;
 
 use super::causes::{self, describe, unnotified};
@@ -56,7 +56,7 @@ pub fn decide(
 ) -> Decision {
     let mut router = Router {
         observed,
-        open: stored.open.values().map(|alert| (alert.subject.as_str(), alert)).collect(),
+        open: stored.open.values().map(|alert| (&alert.subject, alert)).collect(),
         bytes: 0,
         file,
         stored,
@@ -100,7 +100,7 @@ enum Report {
 struct Router<'a> {
     observed: &'a Observed,
     /// Open alerts, by subject.
-    open: BTreeMap<&'a str, &'a Arc<Alert>>,
+    open: BTreeMap<&'a AlertSubject, &'a Arc<Alert>>,
     /// Estimated total size of `alerts` and `notifications`.
     bytes: usize,
     file: &'a Alerting,
@@ -127,7 +127,7 @@ impl Router<'_> {
     }
 
     fn handle_firing(&mut self, condition: &Condition) {
-        let before = self.open.get(condition.alert.subject.as_str()).map(|alert| &***alert);
+        let before = self.open.get(&condition.alert.subject).map(|alert| &***alert);
         let routed = condition.causes.iter().filter_map(|it| Some((it, self.route(condition, it, before)?)));
         let current: Vec<(&ObservedCause, Routing)> = routed.collect();
         if let Some((before, since)) = before.zip(condition.ended()).filter(|_| current.is_empty()) {
@@ -159,9 +159,11 @@ impl Router<'_> {
         open: Option<&Alert>,
     ) -> Option<Routing> {
         let mut routing = self.file.select_for(&cause.alert, &condition.job_alerts)?;
-        if cause.alert.kind == AlertKind::ChannelDown {
+        if cause.alert.kind == AlertKind::ChannelDown
+            && let AlertSubject::Channel(failing) = &cause.alert.subject
+        {
             // Do not report a failing channel through that same channel.
-            routing.channels.retain(|name| !cause.alert.subject.ends_with(&format!(" {name}")));
+            routing.channels.retain(|name| name != failing);
         }
         if open.and_then(|alert| alert.causes.get(&cause.id)).is_some_and(|stored| stored.ended.is_none()) {
             return Some(routing);
@@ -307,7 +309,7 @@ impl Router<'_> {
     }
 
     /// Returns the time until which a mute or quiet hours silence a notification.
-    fn silenced_until(&self, subject: &str, severity: Severity) -> Option<Timestamp> {
+    fn silenced_until(&self, subject: &AlertSubject, severity: Severity) -> Option<Timestamp> {
         let muted = self.stored.muted_until(subject, self.now);
         let quiet = self.file.quiet_hours.as_ref().filter(|quiet| severity < quiet.except);
         muted.into_iter().chain(quiet.and_then(|quiet| quiet.until(self.now))).max()

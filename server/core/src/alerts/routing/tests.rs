@@ -1,4 +1,5 @@
 use jobspec::alertfile;
+use proto::ids::JobKey;
 use proto::model::{Acknowledgment, Severity};
 
 use super::*;
@@ -38,7 +39,7 @@ impl Fixture {
     }
 
     fn resolve(&mut self, name: &str) {
-        let subject = format!("job default/{name}");
+        let subject = AlertSubject::Job(JobKey::new("default", name));
         self.observed.firing.remove(&subject);
         self.observed
             .resolved
@@ -172,7 +173,8 @@ fn alert_escalates_and_acknowledgment_stops_reminders() {
 fn muted_alert_is_sent_when_mute_expires() {
     let mut router = Fixture::new(ONE_CHANNEL);
     let until = Some(router.world.state.now.plus(Duration::from_secs(7200)));
-    let mute = AlertChange::Mute { subject: "job default/web".into(), until, by: None };
+    let mute =
+        AlertChange::Mute { subject: AlertSubject::Job(JobKey::new("default", "web")), until, by: None };
     router.world.apply(Kind::ChangeAlerts(Box::new(mute)));
     router.fire("web", AlertKind::TaskFailed);
     router.advance(119);
@@ -235,7 +237,11 @@ fn flood_of_one_job_neither_displaces_nor_precedes_the_message_of_another() {
     router.fire("web", AlertKind::TaskFailed);
     router.decide();
     let web = router.world.state.alerts.channels["a"].queue[0].clone();
-    let stopped = Alert { kind: AlertKind::Stopped, subject: "job a/b".into(), ..web.alerts[0].clone() };
+    let stopped = Alert {
+        kind: AlertKind::Stopped,
+        subject: AlertSubject::Job(JobKey::new("a", "b")),
+        ..web.alerts[0].clone()
+    };
     let flood = Message { id: "flood".into(), alerts: vec![stopped], ..Message::clone(&web) };
     let other = Message { id: "other".into(), ..Message::clone(&web) };
     let messages = [vec![flood.clone(); 20], vec![other], vec![flood; 200]].concat();

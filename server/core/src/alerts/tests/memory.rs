@@ -57,7 +57,7 @@ fn killed_main_process_has_only_the_alert_of_its_exit() {
         restarted(task);
         (task.last_exit, task.oom_kills) = (exit, Some(OomKills { count: 1, last: AT_LIMIT }));
     });
-    assert_eq!(cluster.last().subject, "job default/web");
+    assert_eq!(cluster.last().subject.to_string(), "job default/web");
     cluster.wait(900);
     assert_eq!(cluster.take(), ["firing a oom", "resolved a oom"]);
     assert_eq!(cluster.oom_events(), [""; 0]);
@@ -65,5 +65,6 @@ fn killed_main_process_has_only_the_alert_of_its_exit() {
 
 #[test]
 fn mute_of_the_job_covers_its_oom_kills() {
-    assert_eq!(proto::model::Mute::subject_for("memory default/web"), "job default/web");
+    let oom_kills = AlertSubject::OomKills(JobKey::new("default", "web"));
+    assert_eq!(oom_kills.mute_target().to_string(), "job default/web");
 }

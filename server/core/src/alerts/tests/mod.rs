@@ -12,8 +12,8 @@ use std::time::Duration;
 use jobspec::alertfile::{self, Alerting};
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    Alert, AlertKind, AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, Job, MonitoredKind,
-    MonitoredResource, MonitoredState, Severity, StopReason, TaskExit, TaskPhase, TaskStatus,
+    Alert, AlertKind, AlertSubject, AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, Job,
+    MonitoredKind, MonitoredResource, MonitoredState, Severity, StopReason, TaskExit, TaskPhase, TaskStatus,
 };
 
 use super::Observed;
@@ -294,7 +294,11 @@ fn mute_ends_with_the_causes_that_still_last() {
     cluster.crash(cluster.slot(0), 1);
     cluster.take();
     let until = Some(cluster.world.state.now.plus(Duration::from_secs(100)));
-    cluster.change(AlertChange::Mute { subject: "job default/web".into(), until, by: None });
+    cluster.change(AlertChange::Mute {
+        subject: AlertSubject::Job(JobKey::new("default", "web")),
+        until,
+        by: None,
+    });
     cluster.check(cluster.slot(1), CheckStatus::Failing);
     assert_eq!(cluster.open().kind, AlertKind::JobDown, "the list shows the current cause");
     cluster.restart(cluster.slot(0));

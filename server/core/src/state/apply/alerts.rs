@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::JobKey;
-use proto::model::{Acknowledgment, Alert, EventKind, Mute, Subject};
+use proto::model::{Acknowledgment, Alert, AlertSubject, EventKind, Mute, Subject};
 use proto::time::Timestamp;
 
 use super::ApplyResult;
@@ -229,14 +229,14 @@ impl State {
 
     /// Removes the mute of a purged job, so that a new job with the same name does not inherit it.
     pub(super) fn unmute_job(&mut self, key: &JobKey) {
-        let subject = format!("job {}/{}", key.namespace, key.name);
+        let subject = AlertSubject::Job(key.clone());
         if self.alerts.mutes.iter().any(|mute| mute.subject == subject) {
             let others = self.alerts.mutes.iter().filter(|mute| mute.subject != subject);
             self.alerts.mutes = Arc::new(others.cloned().collect());
         }
     }
 
-    fn mute(&mut self, subject: String, until: Option<Timestamp>, by: String) -> ApplyResult {
+    fn mute(&mut self, subject: AlertSubject, until: Option<Timestamp>, by: String) -> ApplyResult {
         let before = self.alerts.mutes.clone();
         let others = before.iter().filter(|mute| mute.subject != subject && mute.until > self.now);
         let mut mutes: Vec<Mute> = others.cloned().collect();

@@ -208,8 +208,8 @@ fn alert_change(change: &AlertChange) -> Option<(&'static str, String)> {
             ("alert configure", used.chain(channels.iter().cloned()).collect::<Vec<_>>().join(", "))
         }
         AlertChange::Acknowledge { alert, .. } => ("alert ack", format!("alert {alert}")),
-        AlertChange::Mute { subject, until: Some(_), .. } => ("alert mute", subject.clone()),
-        AlertChange::Mute { subject, until: None, .. } => ("alert unmute", subject.clone()),
+        AlertChange::Mute { subject, until: Some(_), .. } => ("alert mute", subject.to_string()),
+        AlertChange::Mute { subject, until: None, .. } => ("alert unmute", subject.to_string()),
         AlertChange::Notify { .. }
         | AlertChange::Rejected { .. }
         | AlertChange::Delivered { .. }

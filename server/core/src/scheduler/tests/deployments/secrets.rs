@@ -100,7 +100,7 @@ fn failed_deployment_keeps_the_old_value_unless_it_was_destroyed() {
 fn job_that_is_behind_alerts_until_it_has_the_current_value() {
     let status = |cluster: &Cluster| {
         let mut findings = evaluate_cluster(&cluster.world.state, cluster.world.state.now).into_iter();
-        match findings.find(|(subject, _)| subject == "secrets default/web") {
+        match findings.find(|(subject, _)| subject.to_string() == "secrets default/web") {
             Some((_, SubjectStatus::Firing(it))) if it.causes[0].caused_by.is_some() => {
                 "part of the rollback"
             }

@@ -85,7 +85,7 @@ fn timers_keep_their_remaining_time_across_steps_and_snapshots() {
     let (mut world, hour) = (serving(), Duration::from_secs(3600));
     world.drain(0, Some(hour));
     let until = Some(world.state.now.plus(hour));
-    let mute = crate::state::AlertChange::Mute { subject: "*".into(), until, by: None };
+    let mute = crate::state::AlertChange::Mute { subject: proto::model::AlertSubject::All, until, by: None };
     world.apply(Kind::ChangeAlerts(Box::new(mute)));
     for by_ms in [25 * DAY_MS, -4000 * DAY_MS, 3000] {
         let in_flight = Command::internal(world.state.steady_time(), Kind::Tick);
