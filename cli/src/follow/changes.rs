@@ -6,7 +6,7 @@ use proto::ids::AllocId;
 use proto::model::{AllocState, CheckResult, TaskExit};
 use proto::names::group_name;
 use proto::time::Timestamp;
-use proto::view::{AllocRole, AllocView, JobStatus, TaskView, Waiting};
+use proto::view::{AllocRole, AllocView, DesiredState, JobStatus, TaskPhaseView, TaskView, Waiting};
 
 use super::{alloc_failure, failed_exit, failing_check, format_next_attempt, waiting_line};
 use crate::output::{ATTEMPT_TAIL_LINES, FAILURE_TAIL_LINES, Line, Tone, format_duration};
@@ -33,7 +33,7 @@ pub(super) fn between(
 ) -> Vec<Line> {
     let seen: BTreeMap<AllocId, &AllocView> =
         before.iter().flat_map(|status| &status.allocs).map(|alloc| (alloc.id, alloc)).collect();
-    let is_stopped = |alloc: &&AllocView| alloc.desired == "stop" && !alloc.lost;
+    let is_stopped = |alloc: &&AllocView| alloc.desired == DesiredState::Stop && !alloc.lost;
     let stopped: BTreeSet<AllocId> = after.allocs.iter().filter(is_stopped).map(|alloc| alloc.id).collect();
     let mut changes = Vec::new();
     for alloc in after.allocs.iter().filter(|alloc| !ignored.contains(&alloc.id)) {
@@ -137,7 +137,7 @@ fn new_exits<'a>(
     };
     // A service that exits with code 0 is also restarted, so report that exit during the backoff.
     let reportable_exit = |task: &'a TaskView| {
-        failed_exit(task).or_else(|| task.last_exit.as_ref().filter(|_| task.phase == "backoff"))
+        failed_exit(task).or_else(|| task.last_exit.as_ref().filter(|_| task.phase == TaskPhaseView::Backoff))
     };
     let ends = new.tasks.iter().filter_map(move |task| Some((task, reportable_exit(task)?)));
     ends.filter(move |(task, end)| seen(&task.name) != Some(end.at))

@@ -12,7 +12,9 @@ use proto::ids::{AllocId, JobVersion, Revision};
 use proto::model::{AllocState, CheckResult, DeploymentStatus, TaskExit};
 use proto::names::group_name;
 use proto::time::Timestamp;
-use proto::view::{AllocView, GroupStatus, Health, JobStatus, Placement, TaskView, Waiting};
+use proto::view::{
+    AllocView, DesiredState, GroupStatus, Health, JobStatus, Placement, TaskPhaseView, TaskView, Waiting,
+};
 
 pub use outcome::{AllocFailure, FollowState, Outcome, alloc_failure};
 
@@ -167,7 +169,10 @@ impl Follower {
         }
         let is_timed = |alloc: &&AllocView| {
             let is_deployed = is_deploying(status) && status.deployment.groups.contains_key(&alloc.group);
-            !is_deployed && alloc.state == AllocState::Running && alloc.desired == "run" && !alloc.lost
+            !is_deployed
+                && alloc.state == AllocState::Running
+                && alloc.desired == DesiredState::Run
+                && !alloc.lost
         };
         let known = std::mem::take(&mut self.deadlines);
         let known_crashes = std::mem::take(&mut self.crash_deadlines);
@@ -307,7 +312,8 @@ fn group_detail(
         return Some((waiting_tone(waiting), format_waiting(waiting, &waiting.count.to_string())));
     }
     let of_group = || status.allocs.iter().filter(|alloc| alloc.group == name && !alloc.state.is_terminal());
-    let in_backoff = of_group().flat_map(|alloc| &alloc.tasks).find(|task| task.phase == "backoff");
+    let in_backoff =
+        of_group().flat_map(|alloc| &alloc.tasks).find(|task| task.phase == TaskPhaseView::Backoff);
     if let Some((task, end)) = in_backoff.and_then(|task| Some((task, task.last_exit.as_ref()?))) {
         return Some((Tone::Bad, format!("{}{}", end.reason, format_next_attempt(task, now))));
     }
@@ -334,7 +340,7 @@ fn failing_check(task: &TaskView) -> Option<&CheckResult> {
 #[must_use]
 pub fn is_starting(status: &JobStatus) -> bool {
     let live = status.allocs.iter().filter(|alloc| !alloc.state.is_terminal());
-    live.flat_map(|alloc| &alloc.tasks).any(|task| task.phase == "starting")
+    live.flat_map(|alloc| &alloc.tasks).any(|task| task.phase == TaskPhaseView::Starting)
 }
 
 /// Formats the attempt number as `2 of 4`, or as `2` if attempts are unlimited.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::ids::{AllocId, JobVersion};
 use proto::model::{AllocState, DeploymentStatus, ExitReason, TaskExit};
 use proto::time::Timestamp;
-use proto::view::{AllocView, DeploymentView, Health, JobStatus, TaskView};
+use proto::view::{AllocView, DeploymentView, DesiredState, Health, JobStatus, TaskPhaseView, TaskView};
 
 use super::{Goal, failed_exit, format_attempt, is_slot_restarted};
 
@@ -146,9 +146,10 @@ fn evaluate_batch(status: &JobStatus, newest: Option<&AllocView>) -> FollowState
 
 /// Returns the tasks that wait for a restart.
 fn in_backoff(status: &JobStatus) -> impl Iterator<Item = (&AllocView, &TaskView)> {
-    let live = status.allocs.iter().filter(|alloc| !alloc.state.is_terminal() && alloc.desired == "run");
+    let live =
+        status.allocs.iter().filter(|alloc| !alloc.state.is_terminal() && alloc.desired == DesiredState::Run);
     let tasks = live.flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
-    tasks.filter(|(_, task)| task.phase == "backoff")
+    tasks.filter(|(_, task)| task.phase == TaskPhaseView::Backoff)
 }
 
 /// Finds a task of the submitted version that could not start through a fault of the job, such as a mistyped
@@ -174,7 +175,7 @@ fn find_crash_loop(status: &JobStatus) -> Option<(&AllocView, &TaskView)> {
 /// Explains why an allocation has missed its deadline, or returns `None` if it is healthy. A step only has to
 /// stop crashing.
 pub(super) fn overdue(alloc: &AllocView, is_step: bool) -> Option<AllocFailure> {
-    if let Some(task) = alloc.tasks.iter().find(|task| task.phase == "backoff") {
+    if let Some(task) = alloc.tasks.iter().find(|task| task.phase == TaskPhaseView::Backoff) {
         return Some(crash_loop_failure(alloc, task));
     }
     let mut checks = alloc.tasks.iter().filter_map(|task| task.health.as_ref());
@@ -203,12 +204,12 @@ fn task_failure(alloc: &AllocView, task: Option<&TaskView>) -> AllocFailure {
     // A service that exits with code 0 has also failed, because it should keep running.
     let task =
         task.or_else(|| alloc.tasks.iter().max_by_key(|task| task.last_exit.as_ref().map(|end| end.at)));
-    let ended = task.and_then(|task| task.last_exit.as_ref()).filter(|_| alloc.desired == "run");
+    let ended = task.and_then(|task| task.last_exit.as_ref()).filter(|_| alloc.desired == DesiredState::Run);
     let end = task.and_then(failed_exit).or(ended);
     let message = match (task, end) {
         (Some(task), Some(end)) => {
             let named = if alloc.tasks.len() > 1 { format!("{}: ", task.name) } else { String::new() };
-            let has_retried = task.attempt > 1 && task.phase != "backoff";
+            let has_retried = task.attempt > 1 && task.phase != TaskPhaseView::Backoff;
             let attempt =
                 if has_retried { format!(" (attempt {})", format_attempt(task)) } else { String::new() };
             format!("{named}{}{attempt}", describe_exit(end))

@@ -6,12 +6,12 @@ use proto::error::Error;
 use proto::ids::{JobVersion, NodeId, Revision, ServerId};
 use proto::model::{AllocState, DeploymentStatus, Eligibility, Liveness, Resources, Severity};
 use proto::time::Timestamp;
-use proto::view::WriteResult;
 use proto::view::{
     Candidate, Change, Choice, Explanation, ExplanationLine, Export, GroupLossView, GroupPlacement,
     GroupPlan, Health, History, JobLoss, LossView, Move, NodeStatus, NodeView, Placement, Plan, ServerView,
     Version, VersionView, VolumeView, Waiting,
 };
+use proto::view::{VolumeState, WriteResult};
 use serde_json::{Value, json};
 
 use crate::sandbox::Sandbox;
@@ -222,16 +222,16 @@ fn restart_targets_a_job_or_an_allocation() {
 
 #[test]
 fn volume_list_shows_nodes_and_states() {
-    let volume = |name: &str, node: u64, state: &str| VolumeView {
+    let volume = |name: &str, node: u64, state: VolumeState| VolumeView {
         sizes: Default::default(),
         namespace: "default".into(),
         name: name.into(),
         node: NodeId(node),
         node_name: format!("n{node}"),
         volumes: vec!["/srv/pg".into()],
-        state: state.into(),
+        state,
     };
-    let items = json!([volume("db.0", 1, "used"), volume("db.1", 2, "pending")]);
+    let items = json!([volume("db.0", 1, VolumeState::Used), volume("db.1", 2, VolumeState::Pending)]);
     let server = server_with_document("ListVolumes", &list(items));
     let expected = "ALLOC  NODE  STATE    SIZE  VOLUME\ndb.0   n1    used     -     /srv/pg\ndb.1   n2    pending  -     /srv/pg\n";
     assert_output(&server, &["volume", "list"], expected);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::ids::Revision;
 use proto::model::Liveness;
 use proto::time::now;
-use proto::view::{DrainView, NodeStatus, NodeView};
+use proto::view::{DrainState, DrainView, NodeStatus, NodeView};
 use serde_json::json;
 
 use crate::commands::{assert_output, assert_requested, list, node};
@@ -18,16 +18,16 @@ use crate::views::three_minutes_ago;
 const MAINTENANCE: &str = "alerts for the node and the jobs that wait for it resume in 27m (--maintenance-timeout 30m); \
     after the maintenance, run `minijob node uncordon n1`\n";
 
-fn drain(state: &str, remaining: u32) -> DrainView {
+fn drain(state: DrainState, remaining: u32) -> DrainView {
     DrainView {
-        state: state.into(),
+        state,
         by: "ann".into(),
         message: "new kernel".into(),
         started_at: three_minutes_ago(),
         deadline: None,
         overdue: false,
         remaining,
-        complete_at: (state == "drained").then(three_minutes_ago),
+        complete_at: (state == DrainState::Drained).then(three_minutes_ago),
         maintenance_timeout_ms: 1_800_000,
         maintenance_until: now().plus(Duration::from_secs(1650)),
     }
@@ -36,7 +36,7 @@ fn drain(state: &str, remaining: u32) -> DrainView {
 #[test]
 fn drain_is_followed_until_complete() {
     let reply = || written(true, 0, 11);
-    let drained = NodeView { drain: Some(drain("drained", 0)), ..node("n1", Liveness::Up) };
+    let drained = NodeView { drain: Some(drain(DrainState::Drained, 0)), ..node("n1", Liveness::Up) };
     let status = NodeStatus {
         evacuation: None,
         node: drained.clone(),

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use proto::ids::{AllocId, JobVersion, Revision};
 use proto::model::{AllocState, ExitReason, Severity, TaskExit};
 use proto::time::{Timestamp, now};
-use proto::view::{AllocView, EventList, Health, JobSummary, TaskUsage, TaskView, Waiting};
+use proto::view::{
+    AllocView, DesiredState, EventList, Health, JobSummary, TaskPhaseView, TaskUsage, TaskView, Waiting,
+};
 use proto::wire::v1::LogChunk;
 
 use crate::sandbox::{Sandbox, wait_for_outcome};
@@ -99,7 +101,7 @@ fn allocation_status_shows_resource_usage() {
         cpu_ms: Some(4_200),
         processes: 3,
     };
-    let task = TaskView { usage: Some(usage), ..task("web", "running") };
+    let task = TaskView { usage: Some(usage), ..task("web", TaskPhaseView::Running) };
     let found = AllocView { tasks: vec![task], ..healthy("web", 0) };
     let server =
         Server::start(Script { allocs: BTreeMap::from([("web.0".into(), found)]), ..Script::default() });
@@ -179,7 +181,7 @@ fn job_status_shows_allocations_failures_and_wait_reasons() {
         next_start_at: Some(Timestamp(now().0 + 3_600_000 * 2 + 30_000)),
         last_exit: Some(exit),
         pid: None,
-        ..task("web", "backoff")
+        ..task("web", TaskPhaseView::Backoff)
     };
     let backoff = AllocView { tasks: vec![crashing], ..alloc("web", 1, AllocState::Running) };
     let mut status = job("web", Health::Failing, 10, vec![healthy("web", 0), backoff, failed("web", 2)]);
@@ -255,7 +257,7 @@ fn allocations_on_a_draining_node_are_marked() {
 
 #[test]
 fn status_shows_scaled_to_0_and_version_age() {
-    let stopping = AllocView { desired: "stop".into(), ..healthy("web", 0) };
+    let stopping = AllocView { desired: DesiredState::Stop, ..healthy("web", 0) };
     let mut status = job("web", Health::Healthy, 10, vec![stopping]);
     (status.summary.desired, status.summary.version) = (0, JobVersion(2));
     status.created_at = Timestamp(now().0 - 3_600_000 * 2 - 20_000);

@@ -9,7 +9,8 @@ use proto::model::{
 };
 use proto::time::Timestamp;
 use proto::view::{
-    AllocRole, AllocView, DeploymentView, GroupStatus, Health, JobStatus, JobSummary, TaskView,
+    AllocRole, AllocView, DeploymentView, DesiredState, GroupStatus, Health, JobStatus, JobSummary,
+    TaskPhaseView, TaskView,
 };
 
 /// Returns a timestamp that is formatted as `3m ago` for the duration of a test.
@@ -105,7 +106,7 @@ pub fn alloc(job: &str, index: u32, state: AllocState) -> AllocView {
         crash_deadline_at: None,
         node: NodeId(1),
         node_name: "n1".into(),
-        desired: "run".into(),
+        desired: DesiredState::Run,
         stop_reason: String::new(),
         state,
         healthy: false,
@@ -119,7 +120,7 @@ pub fn alloc(job: &str, index: u32, state: AllocState) -> AllocView {
         replacements: 0,
         reserved: Default::default(),
         next: String::new(),
-        tasks: vec![task(job, "running")],
+        tasks: vec![task(job, TaskPhaseView::Running)],
     }
 }
 
@@ -127,14 +128,14 @@ pub fn healthy(job: &str, index: u32) -> AllocView {
     AllocView { healthy: true, ..alloc(job, index, AllocState::Running) }
 }
 
-pub fn task(name: &str, phase: &str) -> TaskView {
+pub fn task(name: &str, phase: TaskPhaseView) -> TaskView {
     TaskView {
         name: name.into(),
-        phase: phase.into(),
+        phase,
         attempt: 1,
         restart_attempt: 1,
         max_attempts: Some(4),
-        pid: (phase == "running").then_some(4711),
+        pid: (phase == TaskPhaseView::Running).then_some(4711),
         started_at: Some(three_minutes_ago()),
         next_start_at: None,
         last_exit: None,
@@ -154,7 +155,8 @@ pub fn failed(job: &str, index: u32) -> AllocView {
         ran: Duration::from_secs(2),
         tail: "starting\nno database\n".into(),
     };
-    let task = TaskView { attempt: 4, restart_attempt: 4, last_exit: Some(exit), ..task(job, "ended") };
+    let task =
+        TaskView { attempt: 4, restart_attempt: 4, last_exit: Some(exit), ..task(job, TaskPhaseView::Ended) };
     AllocView { tasks: vec![task], ..alloc(job, index, AllocState::Failed) }
 }
 

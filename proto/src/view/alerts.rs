@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::List;
+use super::{ChannelKind, List};
 use crate::ids::Revision;
 use crate::model::{Alert, AlertCause, Mute};
 use crate::time::Timestamp;
@@ -73,8 +73,7 @@ impl AlertList {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ChannelView {
     pub name: String,
-    /// `telegram`, `email`, `webhook`, `alertmanager`, `slack` or `command`.
-    pub kind: String,
+    pub kind: ChannelKind,
     /// Number of queued notifications.
     pub waiting: u32,
     /// Number of notifications dropped since the last successful delivery.

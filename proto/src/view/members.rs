@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::List;
+use super::{List, MemberRole};
 use crate::ids::ServerId;
 use crate::time::Timestamp;
 
@@ -15,8 +15,7 @@ pub type MemberList = List<MemberView>;
 pub struct MemberView {
     /// The server ID or node ID.
     pub id: ServerId,
-    /// `server` or `agent`, or `unknown` for a revoked ID that matches no member.
-    pub role: String,
+    pub role: MemberRole,
     pub name: String,
     /// Whether the member is a server of the cluster or a node. An agent is not until it has registered.
     pub registered: bool,

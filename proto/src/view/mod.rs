@@ -20,6 +20,7 @@ mod run_records;
 mod secrets;
 mod service_names;
 mod settings;
+mod states;
 mod tasks;
 mod tokens;
 mod uptime;
@@ -49,6 +50,9 @@ pub use secrets::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretW
 use serde::{Deserialize, Serialize};
 pub use service_names::{ServiceName, ServiceNameList, SlotName};
 pub use settings::{SettingList, SettingView};
+pub use states::{
+    ChannelKind, DesiredState, DrainState, MemberRole, TaskPhaseView, TransferPhase, VolumeState,
+};
 pub use tasks::{ImagePull, ServiceView, SignalResult, TaskUsage};
 pub use tokens::{LoginCode, NewToken, TokenList, TokenView};
 pub use uptime::{UptimeDay, UptimeList, UptimeView};
@@ -232,8 +236,7 @@ pub struct AllocView {
     pub held: bool,
     pub node: NodeId,
     pub node_name: String,
-    /// `run` or `stop`.
-    pub desired: String,
+    pub desired: DesiredState,
     /// Why the servers are stopping the allocation. May be empty.
     #[serde(skip_serializing_if = "String::is_empty", default)]
     pub stop_reason: String,
@@ -299,8 +302,7 @@ pub enum AllocRole {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskView {
     pub name: String,
-    /// One of `waiting`, `starting`, `running`, `backoff`, `stopping` and `ended`.
-    pub phase: String,
+    pub phase: TaskPhaseView,
     /// Number of starts so far.
     pub attempt: u32,
     /// The attempt number within the current restart interval.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AllocView, List, NodeView, Version};
+use super::{AllocView, DrainState, List, NodeView, TransferPhase, Version, VolumeState};
 use crate::ids::{NodeId, Revision, ServerId};
 use crate::model::{Event, MonitoredResource, Resources};
 use crate::time::Timestamp;
@@ -87,18 +87,14 @@ pub struct VolumeView {
     /// The disk space of each of `volumes` in bytes, if it was requested and the node has reported it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sizes: BTreeMap<String, u64>,
-    /// `used`, `pending` if the slot is waiting for the node, `idle` between the runs of a job, `moving`, `exporting`,
-    /// `restoring`, `missing` if a volume has lost its data, or
-    /// `released` if nothing currently uses the data. Data that no slot is bound to is an `old copy`,
-    /// an `incomplete copy`, or `purged` with its job.
-    pub state: String,
+    pub state: VolumeState,
 }
 
 impl VolumeView {
     /// Returns whether a slot is bound to the volumes.
     #[must_use]
     pub fn is_bound(&self) -> bool {
-        !matches!(self.state.as_str(), "old copy" | "incomplete copy" | "purged")
+        !matches!(self.state, VolumeState::OldCopy | VolumeState::IncompleteCopy | VolumeState::Purged)
     }
 }
 
@@ -112,9 +108,7 @@ pub struct TransferView {
     pub volumes: Vec<String>,
     /// The allocations that use the volumes, such as `db.0`.
     pub slots: Vec<String>,
-    /// `checking`, `copying`, `waiting`, `switching`, `exporting`, `emptying`, `restoring`, `importing`,
-    /// `reverting`, `done` or `failed`. A dry run returns `planned`.
-    pub phase: String,
+    pub phase: TransferPhase,
     /// The progress, the result, or the cause of the failure.
     pub message: String,
 }
@@ -132,8 +126,7 @@ pub struct ScrapeGroup {
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainView {
-    /// `draining`, or `drained` once no allocations remain.
-    pub state: String,
+    pub state: DrainState,
     /// The user who started the drain.
     pub by: String,
     /// The user's comment.

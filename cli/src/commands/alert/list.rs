@@ -72,7 +72,7 @@ pub(super) fn channels(global: &Global) -> Result<Exit, Failure> {
         let now = now();
         let rows = list.channels.iter().map(|channel| {
             let last = channel.delivered_at.map_or_else(|| "none yet".to_owned(), |at| ago(now, at));
-            cells![Cell::strong(&channel.name), &channel.kind, state(channel, now), channel.waiting, last]
+            cells![Cell::strong(&channel.name), channel.kind, state(channel, now), channel.waiting, last]
         });
         if !list.channels.is_empty() {
             out.table(&["CHANNEL", "KIND", "STATE", "QUEUED", "LAST MESSAGE"], rows)?;

@@ -122,7 +122,7 @@ pub(super) fn maintenance(node: &str, drain: &DrainView, now: Timestamp) -> Stri
 }
 
 fn state_cell(node: &NodeView) -> Cell {
-    if let Some(state) = node.drain.as_ref().map(|drain| drain.state.as_str()) {
+    if let Some(state) = node.drain.as_ref().map(|drain| drain.state) {
         return match node.liveness {
             Liveness::Down => Cell::toned(Tone::Bad, format!("down, {state}")),
             Liveness::Up => Cell::toned(Tone::Warn, state),

@@ -63,7 +63,7 @@ fn row(member: &MemberView) -> Vec<Cell> {
         MemberView { registered: false, .. } => (Tone::Warn, "not registered"),
         _ => (Tone::Plain, "member"),
     };
-    cells![Cell::strong(&member.name), &member.role, member.id, Cell::toned(tone, state)]
+    cells![Cell::strong(&member.name), member.role, member.id, Cell::toned(tone, state)]
 }
 
 fn revoke(member: &str, global: &Global) -> Result<Exit, Failure> {

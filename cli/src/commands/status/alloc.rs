@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::model::CheckStatus;
 use proto::time::Timestamp;
-use proto::view::{AllocView, TaskView};
+use proto::view::{AllocView, DesiredState, TaskView};
 
 use super::job::{attempt_text, last_exit_text, phase_tone, ports, show_tail, state};
 use crate::exit::Failure;
@@ -40,7 +40,7 @@ fn fields(alloc: &AllocView, now: Timestamp) -> Vec<(&'static str, String)> {
         ("placed", ago(now, alloc.created_at)),
     ];
     rows.extend(alloc.ended_at.map(|ended| ("ended", ago(now, ended))));
-    if alloc.desired != "run" {
+    if alloc.desired != DesiredState::Run {
         let separator = if alloc.stop_reason.is_empty() { "" } else { ": " };
         let reason = alloc.stop_reason.replace('_', " ");
         rows.push(("desired", format!("{}{separator}{reason}", alloc.desired)));
@@ -58,7 +58,7 @@ fn fields(alloc: &AllocView, now: Timestamp) -> Vec<(&'static str, String)> {
 fn show_tasks(out: &mut Out, tasks: &[TaskView], now: Timestamp) -> Result<(), Failure> {
     let mut table = Table::new(out, &["TASK", "PHASE", "ATTEMPT", "STARTS", "PID", "SINCE", "LAST EXIT"]);
     for task in tasks {
-        let phase = Cell::toned(phase_tone(&task.phase), &task.phase);
+        let phase = Cell::toned(phase_tone(task.phase), task.phase);
         let pid = task.pid.map_or_else(String::new, |pid| pid.to_string());
         let since = task.started_at.map_or_else(String::new, |at| ago(now, at));
         let last_exit = last_exit_text(task, now);

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use proto::ids::{JobKey, JobVersion};
 use proto::model::{AllocState, CheckResult, TaskExit};
 use proto::time::Timestamp;
-use proto::view::{AllocRole, AllocView, Health, JobStatus, RunsSummary, ServiceName, TaskView};
+use proto::view::{
+    AllocRole, AllocView, DesiredState, Health, JobStatus, RunsSummary, ServiceName, TaskPhaseView, TaskView,
+};
 
 use super::list;
 use crate::commands::deployment::show::{details, latest_failure};
@@ -206,7 +208,7 @@ fn add_rows(table: &mut Table, alloc: &AllocView, now: Timestamp) {
         only_task.map_or_else(String::new, |task| last_exit_text(task, now))
     ]);
     for task in alloc.tasks.iter().filter(|_| only_task.is_none()) {
-        let tone = if is_unhealthy(task) { Tone::Bad } else { phase_tone(&task.phase) };
+        let tone = if is_unhealthy(task) { Tone::Bad } else { phase_tone(task.phase) };
         let name = format!("  {}", task.name);
         let state = Cell::toned(tone, phase(task, now));
         let since = task.started_at.map_or_else(String::new, |at| ago(now, at));
@@ -232,13 +234,13 @@ pub(in crate::commands) fn state(alloc: &AllocView, only_task: Option<&TaskView>
         AllocState::Stopped => (Tone::Dim, "stopped"),
         _ if alloc.lost => (Tone::Bad, "lost"),
         // The allocation keeps running until its agent receives the stop request.
-        _ if alloc.desired == "stop" => (Tone::Plain, "stopping"),
+        _ if alloc.desired == DesiredState::Stop => (Tone::Plain, "stopping"),
         AllocState::Stopping => (Tone::Plain, "stopping"),
         AllocState::Prepared => (Tone::Plain, "prepared"),
         _ if alloc.held => (Tone::Plain, "preparing"),
         AllocState::Pending => (Tone::Plain, "pending"),
         AllocState::Starting => (Tone::Plain, "starting"),
-        AllocState::Running if only_task.is_some_and(|task| task.phase == "backoff") => {
+        AllocState::Running if only_task.is_some_and(|task| task.phase == TaskPhaseView::Backoff) => {
             (Tone::Bad, "backoff")
         }
         AllocState::Running if alloc.tasks.iter().any(is_unhealthy) => (Tone::Bad, "unhealthy"),
@@ -259,10 +261,10 @@ fn is_unhealthy(task: &TaskView) -> bool {
     task.health.as_ref().is_some_and(CheckResult::is_failing)
 }
 
-pub(super) fn phase_tone(phase: &str) -> Tone {
+pub(super) fn phase_tone(phase: TaskPhaseView) -> Tone {
     match phase {
-        "backoff" => Tone::Bad,
-        "running" => Tone::Good,
+        TaskPhaseView::Backoff => Tone::Bad,
+        TaskPhaseView::Running => Tone::Good,
         _ => Tone::Plain,
     }
 }
@@ -272,7 +274,7 @@ fn phase(task: &TaskView, now: Timestamp) -> String {
         return "unhealthy".to_owned();
     }
     task.next_start_at
-        .map_or_else(|| task.phase.clone(), |at| format!("{}, restarting {}", task.phase, until(now, at)))
+        .map_or_else(|| task.phase.to_string(), |at| format!("{}, restarting {}", task.phase, until(now, at)))
 }
 
 /// Formats the attempt as `2 of 4`. Empty if the task has never started.

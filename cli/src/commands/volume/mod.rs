@@ -8,6 +8,7 @@ use std::io::IsTerminal as _;
 use proto::api::jobs::{AcceptVolume, ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
+use proto::view::VolumeState;
 use proto::wire::v1::{ArchiveOptions, ExecStart};
 
 use super::prompt::ask_to_continue;
@@ -182,13 +183,18 @@ fn list(global: &Global) -> Result<Exit, Failure> {
         let mut table = Table::new(out, &["ALLOC", "NODE", "STATE", "SIZE", "VOLUME"]);
         for volume in &volumes.items {
             let job = JobKey::new(&volume.namespace, &volume.name);
-            let is_incomplete =
-                matches!(volume.state.as_str(), "pending" | "missing" | "restoring" | "incomplete copy");
+            let is_incomplete = matches!(
+                volume.state,
+                VolumeState::Pending
+                    | VolumeState::Missing
+                    | VolumeState::Restoring
+                    | VolumeState::IncompleteCopy
+            );
             let tone = if is_incomplete { Tone::Warn } else { Tone::Plain };
             let names = volume.volumes.iter().map(String::as_str);
             for name in names.chain(volume.volumes.is_empty().then_some("")) {
                 let size = volume.sizes.get(name).map_or("-".to_owned(), |bytes| proto::text::size(*bytes));
-                let state = Cell::toned(tone, &volume.state);
+                let state = Cell::toned(tone, volume.state);
                 table.row(cells![Cell::strong(&job), &volume.node_name, state, size, name]);
             }
         }

@@ -8,6 +8,7 @@ use proto::api::jobs::{FinishRestore, PutJob, RestoreVolume};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::{Job, VolumeSource};
+use proto::view::TransferPhase;
 
 use super::transfer::{follow_to_end, wait_for_phase};
 use crate::api_client::{self, with_servers};
@@ -114,7 +115,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 fn begin_manual(global: &Global, name: &JobKey, request: &RestoreVolume) -> Result<Exit, Failure> {
     with_servers(global, async |servers| {
         let view = servers.send(request).await?;
-        let view = wait_for_phase(&servers, global, name, view, "restoring").await?;
+        let view = wait_for_phase(&servers, global, name, view, TransferPhase::Restoring).await?;
         let summary = format!(
             "{name}: waits for {} on {}; run `minijob volume import {name}`, and then `minijob volume restore {name} --finish`",
             view.volumes.join(", "),
@@ -234,7 +235,7 @@ fn confirm(args: &Args, global: &Global, name: &JobKey, request: &mut RestoreVol
     request.node = plan.to;
 
     let statement = format!("{name}: {}", plan.message);
-    if plan.phase == "planned" && !ask_to_continue(&statement) {
+    if plan.phase == TransferPhase::Planned && !ask_to_continue(&statement) {
         let error = Error::refused("the restore was not confirmed").details(vec![statement]);
         return Err(error.hint("pass `--yes` to confirm").into());
     }

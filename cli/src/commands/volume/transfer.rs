@@ -6,7 +6,7 @@ use proto::api::jobs::{CancelTransfer, CopyVolume, GetTransfer};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::Health;
-use proto::view::{TransferView, WriteResult};
+use proto::view::{TransferPhase, TransferView, WriteResult};
 
 use crate::api_client::{Servers, read, with_servers};
 use crate::commands::prompt::ask_to_continue;
@@ -43,7 +43,7 @@ pub(super) fn cancel(global: &Global, job: &str) -> Result<Exit, Failure> {
     let JobKey { namespace, name: target } = name.clone();
     with_servers(global, async |servers| {
         let view = servers.send(&CancelTransfer { namespace, target }).await?;
-        let view = wait_for_phase(&servers, global, &name, view, "failed").await?;
+        let view = wait_for_phase(&servers, global, &name, view, TransferPhase::Failed).await?;
         Out::new(global).report(&view, &format!("{job}: {}", view.message))
     })
 }
@@ -54,14 +54,14 @@ pub(super) async fn wait_for_phase(
     global: &Global,
     name: &JobKey,
     mut view: TransferView,
-    phase: &str,
+    phase: TransferPhase,
 ) -> Result<TransferView, Error> {
     let query = GetTransfer { namespace: name.namespace.clone(), target: name.name.clone() };
     let mut progress = Progress::new(global);
     let mut printed = String::new();
 
-    while view.phase != phase && view.phase != "done" {
-        if view.phase == "failed" {
+    while view.phase != phase && view.phase != TransferPhase::Done {
+        if view.phase == TransferPhase::Failed {
             return Err(Error::refused(view.message).hint("fix the cause, and repeat the command"));
         }
         if view.message != printed {
@@ -92,7 +92,7 @@ pub(super) async fn follow_to_end(
     follow: &FollowArgs,
 ) -> Result<Exit, Failure> {
     if !follow.detach {
-        view = wait_for_phase(servers, global, name, view, "done").await?;
+        view = wait_for_phase(servers, global, name, view, TransferPhase::Done).await?;
     }
     follow_start(servers, global, name, &view, &view.message, follow).await
 }

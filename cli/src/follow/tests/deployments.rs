@@ -1,7 +1,7 @@
 //! Following a health-gated deployment from version 1 to version 2, and its rollback as version 3.
 
 use proto::model::RolloutFailure;
-use proto::view::GroupDeploymentView;
+use proto::view::{DesiredState, GroupDeploymentView};
 
 use super::*;
 
@@ -80,7 +80,7 @@ fn healthy_job_is_followed_until_its_deployment_succeeds() {
         healthy: true,
         ..replacement(index, AllocState::Running)
     };
-    let leaving = AllocView { role: AllocRole::Leaving, desired: "stop".into(), ..old(1) };
+    let leaving = AllocView { role: AllocRole::Leaving, desired: DesiredState::Stop, ..old(1) };
     let status = running(1, vec![new(0), stopped, leaving, new(1)]);
     let expected = [
         "web: running v2: 1 of 2 updated",

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, JobVersion, NodeId, Revision};
 use proto::model::{AllocState, ExitReason, JobType, TaskExit};
-use proto::view::{AllocRole, DeploymentView, Health, ImagePull, JobSummary, Waiting};
+use proto::view::{
+    AllocRole, DeploymentView, DesiredState, Health, ImagePull, JobSummary, TaskPhaseView, Waiting,
+};
 
 use super::*;
 
@@ -99,7 +101,7 @@ fn alloc(index: u32, state: AllocState) -> AllocView {
         held: false,
         node: NodeId(1),
         node_name: "n1".into(),
-        desired: "run".into(),
+        desired: DesiredState::Run,
         stop_reason: String::new(),
         state,
         healthy: false,
@@ -114,14 +116,14 @@ fn alloc(index: u32, state: AllocState) -> AllocView {
         replacements: 0,
         reserved: Default::default(),
         next: String::new(),
-        tasks: vec![task("running")],
+        tasks: vec![task(TaskPhaseView::Running)],
     }
 }
 
-fn task(phase: &str) -> TaskView {
+fn task(phase: TaskPhaseView) -> TaskView {
     TaskView {
         name: "web".into(),
-        phase: phase.into(),
+        phase,
         attempt: 1,
         restart_attempt: 1,
         max_attempts: Some(4),
@@ -149,7 +151,7 @@ fn in_backoff(restart_attempt: u32, max_attempts: Option<u32>) -> AllocView {
         max_attempts,
         next_start_at: Some(NOW.plus(Duration::from_secs(4))),
         last_exit: Some(exit_at(ExitReason::Exit(7), 100 + u64::from(restart_attempt))),
-        ..task("backoff")
+        ..task(TaskPhaseView::Backoff)
     };
     AllocView { tasks: vec![dead], ..alloc(0, AllocState::Running) }
 }
@@ -174,7 +176,7 @@ fn failed(index: u32) -> AllocView {
         attempt: 4,
         restart_attempt: 4,
         last_exit: Some(exit_at(ExitReason::Exit(7), 100)),
-        ..task("ended")
+        ..task(TaskPhaseView::Ended)
     };
     AllocView { tasks: vec![ended], ..alloc(index, AllocState::Failed) }
 }
@@ -294,7 +296,7 @@ fn first_failed_task_explains_the_allocation_failure() {
     let ended = |name: &str, reason: ExitReason, at: u64| TaskView {
         name: name.into(),
         last_exit: Some(exit_at(reason, at)),
-        ..task("ended")
+        ..task(TaskPhaseView::Ended)
     };
     let tasks = vec![
         ended("server", ExitReason::Stopped, 300),
@@ -485,7 +487,7 @@ fn live_lines_show_counts_and_detail() {
         bytes: 120_000_000,
         is_artifact: false,
     };
-    let starting = TaskView { pull: Some(pull), ..task("starting") };
+    let starting = TaskView { pull: Some(pull), ..task(TaskPhaseView::Starting) };
     let alloc = AllocView { tasks: vec![starting], ..alloc(0, AllocState::Pending) };
     let expected = "web  1 desired, 0 running, 0 healthy - pulling image: 2 of 5 layers, 41 of 120 MB";
     assert_eq!(texts(&job(Health::Pending, 1, vec![alloc])), [expected]);

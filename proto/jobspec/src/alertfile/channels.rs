@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::view::ChannelKind;
+
 use super::secret::{self, Secret};
 use crate::validate::rules::{is_http_token, is_http_value};
 use crate::yaml::{Entries, Node, Reader, list_items, pairs, quote};
@@ -117,14 +119,14 @@ pub struct Webhook {
 impl Channel {
     /// Returns the key that selects this kind of channel in the alert file.
     #[must_use]
-    pub const fn kind(&self) -> &'static str {
+    pub const fn kind(&self) -> ChannelKind {
         match self {
-            Self::Telegram(_) => "telegram",
-            Self::Email(_) => "email",
-            Self::Webhook(_) => "webhook",
-            Self::Alertmanager(_) => "alertmanager",
-            Self::Slack(_) => "slack",
-            Self::Command(_) => "command",
+            Self::Telegram(_) => ChannelKind::Telegram,
+            Self::Email(_) => ChannelKind::Email,
+            Self::Webhook(_) => ChannelKind::Webhook,
+            Self::Alertmanager(_) => ChannelKind::Alertmanager,
+            Self::Slack(_) => ChannelKind::Slack,
+            Self::Command(_) => ChannelKind::Command,
         }
     }
 

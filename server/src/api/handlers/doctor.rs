@@ -4,7 +4,7 @@ use proto::api::cluster::Diagnose;
 use proto::error::Error;
 use proto::ingress::TrafficByRoute;
 use proto::model::{Alert, AlertKind, AlertSubject, Liveness};
-use proto::view::{Diagnosis, DiagnosisList, Topic};
+use proto::view::{Diagnosis, DiagnosisList, Topic, VolumeState};
 use server_core::alerts::conditions::SubjectStatus;
 use server_core::state::State;
 
@@ -92,7 +92,7 @@ fn of_recovery(state: &State) -> Vec<Diagnosis> {
     for volume in views::volume_list(state, |_| true).items {
         let slot = proto::ids::JobKey::new(&volume.namespace, &volume.name);
         let is_replaced = state.nodes.get(&volume.node).is_some_and(|node| node.is_replaced());
-        if volume.state == "missing" || (volume.state == "pending" && is_replaced) {
+        if volume.state == VolumeState::Missing || (volume.state == VolumeState::Pending && is_replaced) {
             let message = format!("{slot} cannot start, because its data on {} is missing", volume.node_name);
             let fix = format!("see `minijob why {slot}`, or run `minijob volume restore {slot} --from FILE`");
             found.push(Diagnosis::failure(Topic::Disks, message, fix));

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pki::Role;
 use pki::ca::CERTIFICATE_VALIDITY;
 use proto::api::cluster::{ListMembers, ReinstateMember, RevokeMember};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::ServerId;
-use proto::view::{MemberList, MemberView, WriteResult};
+use proto::view::{MemberList, MemberRole, MemberView, WriteResult};
 use server_core::state::{Kind, Revocation, State};
 
 use super::{Call, Handler, resolve, servers};
@@ -17,15 +16,13 @@ use crate::raft::MemberStatus;
 /// How long a revocation outlives the certificate. A lagging server, whose clock may be ahead, may have
 /// renewed it once more.
 const REVOCATION_MARGIN: Duration = Duration::from_secs(24 * 3600);
-/// The role shown for a revoked ID that matches no member.
-const UNKNOWN: &str = "unknown";
 
 /// Lists all members, including revoked ones and agents that are not nodes. Servers come first, and each role is sorted by name.
 impl Handler for ListMembers {
     async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<MemberList, Error> {
         let state = cluster.snapshot();
         let mut items: Vec<_> = all_members(&state, &cluster.raft().members()).into_values().collect();
-        let is_agent = |member: &MemberView| member.role != Role::Server.as_str();
+        let is_agent = |member: &MemberView| member.role != MemberRole::Server;
         items.sort_by(|one, other| (is_agent(one), &one.name).cmp(&(is_agent(other), &other.name)));
         Ok(MemberList { items, next: None, revision: state.revision, warnings: Vec::new() })
     }
@@ -58,7 +55,7 @@ impl Handler for RevokeMember {
             return Ok(unchanged(&state));
         }
         let until = call.cluster.now().plus(CERTIFICATE_VALIDITY).plus(REVOCATION_MARGIN);
-        let revoked = Some(Revocation { role: found.role.clone(), name: found.name.clone(), until });
+        let revoked = Some(Revocation { role: found.role.to_string(), name: found.name.clone(), until });
         let done = call.write(Kind::RevokeMember { id: found.id.0, revoked }).await;
         // A removed server can no longer be found by name, so suggest retrying with its ID.
         done.map_err(|error| match error.kind {
@@ -94,26 +91,29 @@ fn unchanged(state: &State) -> WriteResult {
     WriteResult { revision: state.revision, ..WriteResult::default() }
 }
 
-fn unregistered(id: u64, role: &str, name: &str) -> MemberView {
-    let (id, role, name) = (ServerId(id), role.to_owned(), name.to_owned());
+fn unregistered(id: u64, role: MemberRole, name: &str) -> MemberView {
+    let id = ServerId(id);
+    let name = name.to_owned();
     MemberView { id, role, name, registered: false, purged: false, revoked: false, revoked_until: None }
 }
 
 /// Returns all servers, nodes, enrolled agents and revoked members by ID.
 fn all_members(state: &State, servers: &[MemberStatus]) -> BTreeMap<ServerId, MemberView> {
-    let view =
-        |id: u64, role: &str, name: &str| MemberView { registered: true, ..unregistered(id, role, name) };
+    let view = |id: u64, role: MemberRole, name: &str| MemberView {
+        registered: true,
+        ..unregistered(id, role, name)
+    };
     let of_servers =
-        servers.iter().map(|status| view(status.member.id, Role::Server.as_str(), &status.member.name));
-    let of_nodes = state.nodes.iter().map(|(id, node)| view(id.0, Role::Agent.as_str(), &node.identity.name));
+        servers.iter().map(|status| view(status.member.id, MemberRole::Server, &status.member.name));
+    let of_nodes = state.nodes.iter().map(|(id, node)| view(id.0, MemberRole::Agent, &node.identity.name));
     let mut all: BTreeMap<_, _> = of_servers.chain(of_nodes).map(|view| (view.id, view)).collect();
     for (id, agent) in &state.enrolled_agents {
-        let new = || unregistered(id.0, Role::Agent.as_str(), &agent.name);
+        let new = || unregistered(id.0, MemberRole::Agent, &agent.name);
         all.entry(ServerId(id.0)).or_insert_with(new).purged = agent.purged.is_some();
     }
     for (id, revocation) in &state.revoked {
-        let member =
-            all.entry(ServerId(*id)).or_insert_with(|| unregistered(*id, &revocation.role, &revocation.name));
+        let role = MemberRole::from_name(&revocation.role).unwrap_or(MemberRole::Unknown);
+        let member = all.entry(ServerId(*id)).or_insert_with(|| unregistered(*id, role, &revocation.name));
         (member.revoked, member.revoked_until) = (true, Some(revocation.until));
     }
     all
@@ -140,7 +140,7 @@ fn find(
     }
     match (preferred.as_slice(), named.as_slice(), by_id) {
         ([one], _, _) | ([], [one, ..], _) => Ok((*one).clone()),
-        ([], [], Some(id)) => Ok(unregistered(id.0, UNKNOWN, &id.to_string())),
+        ([], [], Some(id)) => Ok(unregistered(id.0, MemberRole::Unknown, &id.to_string())),
         ([], [], None) => {
             let error = Error::not_found(format!("member `{name_or_id}` not found"));
             Err(error.hint("run `minijob operator member list` to see all members and their ids"))
@@ -159,18 +159,21 @@ mod tests {
 
     use super::*;
 
-    fn members(list: &[(u64, &str, &str, bool)]) -> BTreeMap<ServerId, MemberView> {
-        let view = |(id, role, name, revoked): &(u64, &str, &str, bool)| MemberView {
+    fn members(list: &[(u64, MemberRole, &str, bool)]) -> BTreeMap<ServerId, MemberView> {
+        let view = |(id, role, name, revoked): &(u64, MemberRole, &str, bool)| MemberView {
             revoked: *revoked,
-            ..unregistered(*id, role, name)
+            ..unregistered(*id, *role, name)
         };
         list.iter().map(view).map(|view| (view.id, view)).collect()
     }
 
     #[test]
     fn name_lookup_prefers_the_expected_revocation_state() {
-        let all =
-            members(&[(1, "agent", "vm1", true), (2, "agent", "vm1", false), (3, "server", "s1", false)]);
+        let all = members(&[
+            (1, MemberRole::Agent, "vm1", true),
+            (2, MemberRole::Agent, "vm1", false),
+            (3, MemberRole::Server, "s1", false),
+        ]);
         assert_eq!(find(&all, "vm1", false).expect("the new one").id, ServerId(2));
         assert_eq!(find(&all, "vm1", true).expect("the old one").id, ServerId(1));
         assert_eq!(find(&all, "s1", true).expect("not revoked, but still found").id, ServerId(3));
@@ -179,7 +182,7 @@ mod tests {
 
     #[test]
     fn name_lookup_prefers_a_member_that_was_not_purged() {
-        let mut all = members(&[(1, "agent", "vm1", false), (2, "agent", "vm1", false)]);
+        let mut all = members(&[(1, MemberRole::Agent, "vm1", false), (2, MemberRole::Agent, "vm1", false)]);
         all.get_mut(&ServerId(1)).expect("listed").purged = true;
         assert_eq!(find(&all, "vm1", false).expect("the successor").id, ServerId(2));
         all.remove(&ServerId(2));
@@ -188,7 +191,7 @@ mod tests {
 
     #[test]
     fn ambiguous_name_lists_ids() {
-        let all = members(&[(1, "agent", "vm1", false), (2, "server", "vm1", false)]);
+        let all = members(&[(1, MemberRole::Agent, "vm1", false), (2, MemberRole::Server, "vm1", false)]);
         let refused = find(&all, "vm1", false).expect_err("two");
         assert_eq!(refused.kind, ErrorKind::Invalid);
         for id in [1, 2].map(|id| ServerId(id).to_string()) {
@@ -200,7 +203,7 @@ mod tests {
     fn a_name_that_spells_another_id_is_ambiguous() {
         let id = ServerId(1).to_string();
         for name in [id.as_str(), &id.to_uppercase(), &id[..4]] {
-            let all = members(&[(1, "server", "s1", false), (2, "agent", name, false)]);
+            let all = members(&[(1, MemberRole::Server, "s1", false), (2, MemberRole::Agent, name, false)]);
             assert_eq!(find(&all, name, false).expect_err(name).kind, ErrorKind::Invalid);
         }
     }
@@ -208,7 +211,7 @@ mod tests {
     #[test]
     fn unknown_id_is_accepted_but_unknown_name_is_not() {
         let unknown = find(&members(&[]), &ServerId(7).to_string(), false).expect("by id");
-        assert_eq!((unknown.id, unknown.role.as_str()), (ServerId(7), UNKNOWN));
+        assert_eq!((unknown.id, unknown.role), (ServerId(7), MemberRole::Unknown));
         let refused = find(&members(&[]), "vm9", false).expect_err("nobody");
         assert!(refused.kind == ErrorKind::NotFound && refused.hint.contains("member list"), "{refused:?}");
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use proto::ids::JobKey;
-use proto::view::{AllocView, ImagePull, JobStatus, TaskUsage};
+use proto::view::{AllocView, ImagePull, JobStatus, TaskPhaseView, TaskUsage};
 use proto::wire::v1::{self, agent_request, agent_response};
 
 use super::Call;
@@ -58,7 +58,9 @@ pub async fn add_progress(call: Call<'_>, mut status: JobStatus) -> JobStatus {
 }
 
 fn is_starting(alloc: &AllocView) -> bool {
-    !alloc.state.is_terminal() && !alloc.lost && alloc.tasks.iter().any(|task| task.phase == "starting")
+    !alloc.state.is_terminal()
+        && !alloc.lost
+        && alloc.tasks.iter().any(|task| task.phase == TaskPhaseView::Starting)
 }
 
 fn add_pulls(view: &mut AllocView, report: &v1::Usage) {

@@ -5,7 +5,7 @@ use proto::api::jobs::{CancelTransfer, CopyVolume, FinishRestore, GetTransfer, R
 use proto::error::Error;
 use proto::ids::{JobKey, random_u64};
 use proto::model::DataContent;
-use proto::view::TransferView;
+use proto::view::{TransferPhase, TransferView};
 use proto::wire::v1;
 use server_core::scheduler::{RestoreRequest, plan_restore, plan_transfer};
 use server_core::state::volumes::{Phase, Step, Transfer};
@@ -79,7 +79,7 @@ impl Handler for RestoreVolume {
         examine_restored_volumes(&mut driver, &request.target).await?;
         if self.dry_run {
             let view = views::transfer(&state, &record.key, &driver.transfer);
-            return Ok(TransferView { phase: "planned".to_owned(), ..view });
+            return Ok(TransferView { phase: TransferPhase::Planned, ..view });
         }
         audit(&driver, call.caller, "volume restore").await?;
         commit(&driver, Step::Begin(driver.transfer.clone())).await

@@ -7,6 +7,7 @@ use std::time::Duration;
 use proto::api::jobs::RemoveVolume;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::NodeId;
+use proto::view::VolumeState;
 use proto::volumes::Operation;
 use proto::wire::v1::agent_request;
 use server_core::state::volumes::{Unbound, UnboundVolume};
@@ -106,7 +107,7 @@ fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId
     let unbound: BTreeSet<NodeId> = unbound.map(|(_, node, _)| node).collect();
     let candidates: BTreeSet<NodeId> = match node {
         // A stopped job's own data could be meant too.
-        "" if !unbound.is_empty() && bindings.iter().all(|it| it.state != "released") => unbound,
+        "" if !unbound.is_empty() && bindings.iter().all(|it| it.state != VolumeState::Released) => unbound,
         "" if bindings.is_empty() => state.nodes.iter().map(|(id, _)| *id).collect(),
         "" => bindings.iter().map(|binding| binding.node).collect(),
         node => [resolve::node(state, node)?.identity.id].into(),
@@ -124,7 +125,10 @@ fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId
             let user = state.users_of(node, &unbound.volume.source).pop_first();
             if unbound.tag.is_some() { None } else { user.map(|(job, _)| job.to_string()) }
         }
-        None => bindings.into_iter().find(|it| it.node == node && it.state != "released").map(|it| it.name),
+        None => bindings
+            .into_iter()
+            .find(|it| it.node == node && it.state != VolumeState::Released)
+            .map(|it| it.name),
     };
     if user.is_none() && name.starts_with('/') && unbound.is_none() {
         let message = format!("{name} is neither an old copy nor the volume of a purged job");

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use jobspec::alertfile;
 use proto::ids::JobKey;
 use proto::model::{Alert, AlertSubject};
-use proto::view::{AlertList, ChannelView};
+use proto::view::{AlertList, ChannelKind, ChannelView};
 use server_core::alerts::conditions::{SubjectStatus, evaluate_cluster, evaluate_job, subject_of_job};
 use server_core::alerts::describe;
 use server_core::state::State;
@@ -44,7 +44,7 @@ pub fn alert_list(state: &State) -> AlertList {
     let file = alertfile::read_stored(&alerts.text).unwrap_or_default();
     let channels = alerts.channels.iter().map(|(name, outbox)| ChannelView {
         name: name.clone(),
-        kind: file.channels.get(name).map_or("", |channel| channel.kind()).to_owned(),
+        kind: file.channels.get(name).map_or(ChannelKind::Unknown, alertfile::Channel::kind),
         waiting: u32::try_from(outbox.queue.len()).unwrap_or(u32::MAX),
         dropped: outbox.dropped,
         delivered_at: outbox.delivered_at,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::model::{AllocState, Desired, Protocol, TaskExit, TaskPhase, TaskStatus};
-use proto::view::{AllocRole, AllocView, TaskView};
+use proto::view::{AllocRole, AllocView, DesiredState, TaskPhaseView, TaskView};
 use server_core::format::approx_duration;
 use server_core::health::{RescheduleInfo, after_failure};
 use server_core::scheduler::crash_deadline_at;
@@ -21,8 +21,8 @@ pub fn alloc(state: &State, alloc: &Alloc) -> AllocView {
 /// Like `alloc`, but reuses the reschedule information of the allocation's group.
 pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&RescheduleInfo<'_>>) -> AllocView {
     let (desired, stop_reason) = match alloc.desired {
-        Desired::Run => ("run", ""),
-        Desired::Stop(reason) => ("stop", reason.as_str()),
+        Desired::Run => (DesiredState::Run, ""),
+        Desired::Stop(reason) => (DesiredState::Stop, reason.as_str()),
     };
     let next = after_failure(alloc, reschedule);
     AllocView {
@@ -42,7 +42,7 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&Resched
         held: alloc.is_held(),
         node: alloc.node,
         node_name: state.node_name(alloc.node),
-        desired: desired.to_owned(),
+        desired,
         stop_reason: stop_reason.to_owned(),
         state: alloc.state,
         healthy: alloc.healthy,
@@ -87,7 +87,7 @@ fn task(task: &TaskStatus) -> TaskView {
     };
     TaskView {
         name: task.name.clone(),
-        phase: task.phase.as_str().to_owned(),
+        phase: TaskPhaseView::from(&task.phase),
         attempt: task.attempt,
         restart_attempt: task.restart_attempt,
         max_attempts: task.max_attempts,

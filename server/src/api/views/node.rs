@@ -3,7 +3,7 @@
 use proto::ids::NodeId;
 use proto::model::MonitoredState;
 use proto::names::alloc_name;
-use proto::view::{AllocView, DrainView, NodeList, NodeStatus, NodeView, SlotView};
+use proto::view::{AllocView, DrainState, DrainView, NodeList, NodeStatus, NodeView, SlotView};
 use server_core::state::{Drain, NodeRecord, State};
 
 use super::alloc::alloc;
@@ -92,7 +92,7 @@ pub fn node(state: &State, record: &NodeRecord) -> NodeView {
 
 fn drain(record: &NodeRecord, drain: &Drain) -> DrainView {
     DrainView {
-        state: if drain.completed_at.is_some() { "drained" } else { "draining" }.to_owned(),
+        state: if drain.completed_at.is_some() { DrainState::Drained } else { DrainState::Draining },
         by: drain.actor.clone(),
         message: drain.message.clone(),
         started_at: drain.started_at,

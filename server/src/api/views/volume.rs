@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::ids::JobKey;
 use proto::names::alloc_name;
-use proto::view::{TransferView, VolumeList, VolumeView};
+use proto::view::{TransferPhase, TransferView, VolumeList, VolumeState, VolumeView};
 use server_core::state::volumes::{BoundVolume, Phase, Transfer, Unbound};
 use server_core::state::{Alloc, JobRecord, State};
 
@@ -19,11 +19,11 @@ pub fn volume_list(state: &State, include: impl Fn(&JobKey) -> bool) -> VolumeLi
         node_name: state.node_name(node),
         volumes: vec![name.to_owned()],
         sizes: Default::default(),
-        state: String::from(match it.reason {
-            Unbound::Old | Unbound::Replaced => "old copy",
-            Unbound::Incomplete | Unbound::Uncertain => "incomplete copy",
-            Unbound::Purged => "purged",
-        }),
+        state: match it.reason {
+            Unbound::Old | Unbound::Replaced => VolumeState::OldCopy,
+            Unbound::Incomplete | Unbound::Uncertain => VolumeState::IncompleteCopy,
+            Unbound::Purged => VolumeState::Purged,
+        },
     });
     let jobs = state.jobs.iter().filter(|(key, _)| include(key));
     let items = jobs
@@ -41,7 +41,7 @@ fn dropped(state: &State, record: &JobRecord) -> Vec<VolumeView> {
         node_name: state.node_name(node),
         volumes: vec![volume.source.name().to_owned()],
         sizes: Default::default(),
-        state: "released".to_owned(),
+        state: VolumeState::Released,
     };
     record.dropped_volumes(&record.current().job).into_iter().map(view).collect()
 }
@@ -60,14 +60,14 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
         let lacks_data =
             is_desired && state.occupant(record, group, index).or(failed).is_some_and(Alloc::lacks_data);
         let status = match record.occupant_of(group, index).or_else(of_run) {
-            _ if phase.is_some_and(Phase::is_move) => "moving",
-            _ if phase.is_some_and(Phase::is_restore) => "restoring",
-            _ if phase.is_some() => "exporting",
-            _ if lacks_data => "missing",
-            Some(_) => "used",
-            None if !is_desired || record.bound_node(group, index).is_none() => "released",
-            None if is_idle => "idle",
-            None => "pending",
+            _ if phase.is_some_and(Phase::is_move) => VolumeState::Moving,
+            _ if phase.is_some_and(Phase::is_restore) => VolumeState::Restoring,
+            _ if phase.is_some() => VolumeState::Exporting,
+            _ if lacks_data => VolumeState::Missing,
+            Some(_) => VolumeState::Used,
+            None if !is_desired || record.bound_node(group, index).is_none() => VolumeState::Released,
+            None if is_idle => VolumeState::Idle,
+            None => VolumeState::Pending,
         };
         let names = spec.into_iter().flat_map(|spec| spec.data_volumes());
         let names = names.map(|volume| volume.source.name().to_owned());
@@ -78,7 +78,7 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
             node_name: state.node_name(node),
             volumes: names.chain(state.needed_kept_volumes(record, group, index)).collect(),
             sizes: Default::default(),
-            state: status.to_owned(),
+            state: status,
         }
     })
 }
@@ -92,8 +92,24 @@ pub fn transfer(state: &State, job: &JobKey, transfer: &Transfer) -> TransferVie
         to,
         volumes: transfer.volumes.iter().map(|it| it.source.name().to_owned()).collect(),
         slots: transfer.slots.iter().map(|(group, index)| alloc_name(&job.name, group, *index)).collect(),
-        phase: format!("{:?}", transfer.phase).to_lowercase(),
+        phase: transfer_phase(transfer.phase),
         message: transfer.message.clone(),
+    }
+}
+
+fn transfer_phase(phase: Phase) -> TransferPhase {
+    match phase {
+        Phase::Checking => TransferPhase::Checking,
+        Phase::Copying => TransferPhase::Copying,
+        Phase::Waiting => TransferPhase::Waiting,
+        Phase::Switching => TransferPhase::Switching,
+        Phase::Exporting => TransferPhase::Exporting,
+        Phase::Emptying => TransferPhase::Emptying,
+        Phase::Restoring => TransferPhase::Restoring,
+        Phase::Importing => TransferPhase::Importing,
+        Phase::Reverting => TransferPhase::Reverting,
+        Phase::Done => TransferPhase::Done,
+        Phase::Failed => TransferPhase::Failed,
     }
 }
 
@@ -123,6 +139,7 @@ pub(super) fn failover_note(state: &State, record: &JobRecord) -> Option<String>
 #[cfg(test)]
 mod tests {
     use proto::model::{AllocState, AllocStatus, Job, Volume, VolumeSource};
+    use proto::view::VolumeState;
     use server_core::state::Kind;
     use server_core::testing::{World, batch};
 
@@ -141,7 +158,7 @@ mod tests {
             });
         }
         (0..2).for_each(|_| world.settle_healthy());
-        for (id, expected) in world.live("report").into_iter().zip(["used", "idle"]) {
+        for (id, expected) in world.live("report").into_iter().zip([VolumeState::Used, VolumeState::Idle]) {
             world.report(0, AllocStatus::new(id, 1000, AllocState::Complete, Vec::new()));
             assert_eq!(super::volume_list(&world.state, |_| true).items[0].state, expected);
         }

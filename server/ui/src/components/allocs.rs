@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use askama::Template;
 use proto::links;
-use proto::view::{AllocRole, AllocView};
+use proto::view::{AllocRole, AllocView, DesiredState, TaskPhaseView};
 
 use super::{Badge, Prose, Time, job_name};
 
@@ -46,7 +46,7 @@ impl<'a> AllocTable<'a> {
 fn transition(alloc: &AllocView) -> Option<&'static str> {
     match alloc.role {
         _ if alloc.state.is_terminal() => None,
-        _ if alloc.desired == "stop" => Some("being stopped"),
+        _ if alloc.desired == DesiredState::Stop => Some("being stopped"),
         _ if alloc.canary => Some("canary"),
         AllocRole::Replacement => Some("replacement"),
         _ => alloc.draining.then_some("draining"),
@@ -60,7 +60,9 @@ fn notes(alloc: &AllocView) -> Vec<String> {
             (Some(pull), _) => pull.describe(),
             (_, Some(check)) => check.message.clone(),
             _ if task.last_exit_text.is_empty() || !alloc.stop_reason.is_empty() => return None,
-            _ if task.phase == "running" => format!("restarted; last exit: {}", task.last_exit_text),
+            _ if task.phase == TaskPhaseView::Running => {
+                format!("restarted; last exit: {}", task.last_exit_text)
+            }
             _ => task.last_exit_text.clone(),
         };
         Some(if alloc.tasks.len() > 1 { format!("{}: {text}", task.name) } else { text })

@@ -4,7 +4,7 @@ use askama::Template;
 use proto::links;
 use proto::model::{Alert, AlertSubject, Mute};
 use proto::text::format_duration;
-use proto::view::{AlertList, ChannelView};
+use proto::view::{AlertList, ChannelKind, ChannelView};
 
 use crate::components::{Action, Badge, Empty, Html, Output, Prose, Time, Tone};
 use crate::layout::{Page, Section};
@@ -84,7 +84,7 @@ impl Alerts {
     fn test(&self, channel: &ChannelView) -> Option<Action> {
         let name = &channel.name;
         let is_allowed =
-            if channel.kind == "command" { self.viewer.is_admin } else { self.viewer.can_operate };
+            if channel.kind == ChannelKind::Command { self.viewer.is_admin } else { self.viewer.can_operate };
         let action = Action::post("Test", format!("/v1/channels/{name}/test"))
             .done("The test notification was delivered.");
         let question = format!("Test channel {name}?");

@@ -4,7 +4,7 @@ use askama::Template;
 use askama::filters::HtmlSafe;
 use proto::links;
 use proto::model::{CheckStatus, Event, ExitReason};
-use proto::view::{AllocRole, AllocView, Explanation, TaskView};
+use proto::view::{AllocRole, AllocView, DesiredState, Explanation, TaskPhaseView, TaskView};
 
 use crate::components::{Action, Badge, Prose, Tabs, Time, Timeline, Tone, Why, job_name};
 use crate::layout::{Page, Section};
@@ -36,7 +36,7 @@ impl AllocHeader {
         let question = format!("Restart {name} on {node_name}?");
         match &self.alloc {
             _ if !self.viewer.can_deploy => None,
-            alloc if alloc.role != AllocRole::Occupant || alloc.desired != "run" || alloc.lost => None,
+            alloc if alloc.role != AllocRole::Occupant || alloc.desired != DesiredState::Run || alloc.lost => None,
             alloc if !alloc.state.is_terminal() => Some(action.danger().confirm(
                 question,
                 "Its tasks stop, and then a new allocation starts, on the same node if possible. It serves no requests \
@@ -75,14 +75,14 @@ impl AllocPage {
 fn phase(task: &TaskView) -> Badge {
     let reason = task.last_exit.as_ref().map(|exit| &exit.reason);
     let has_failed = !matches!(reason, None | Some(ExitReason::Exit(0) | ExitReason::Stopped));
-    let tone = match task.phase.as_str() {
-        "running" => Tone::Good,
-        "backoff" => Tone::Bad,
-        "ended" if has_failed => Tone::Bad,
-        "ended" => Tone::Idle,
+    let tone = match task.phase {
+        TaskPhaseView::Running => Tone::Good,
+        TaskPhaseView::Backoff => Tone::Bad,
+        TaskPhaseView::Ended if has_failed => Tone::Bad,
+        TaskPhaseView::Ended => Tone::Idle,
         _ => Tone::Busy,
     };
-    Badge::new(tone, &task.phase)
+    Badge::new(tone, task.phase.as_str())
 }
 
 fn check(status: &CheckStatus) -> Badge {

@@ -10,7 +10,7 @@ use import::compose::LocalPath;
 use proto::api::jobs::ListVolumes;
 use proto::error::{Error, Kind};
 use proto::model::{Group, Health, Job, Mount, Origin, VolumeSource};
-use proto::view::NodeView;
+use proto::view::{DesiredState, NodeView, VolumeState};
 
 use super::local_node::is_this_host;
 use crate::api_client::{Servers, read, with_servers};
@@ -103,9 +103,13 @@ pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<
     let own =
         volumes.into_iter().filter(|it| it.is_bound() && it.name.split('.').next() == Some(name.as_str()));
     // The volumes of a stopped job are also listed as released.
-    let bound_node = own.min_by_key(|volume| volume.state == "released").map(|volume| volume.node_name);
+    let bound_node =
+        own.min_by_key(|volume| volume.state == VolumeState::Released).map(|volume| volume.node_name);
     let status = read::job_status(servers, namespace, name, None).await?.view;
-    let live = status.allocs.into_iter().filter(|alloc| alloc.desired == "run" && !alloc.state.is_terminal());
+    let live = status
+        .allocs
+        .into_iter()
+        .filter(|alloc| alloc.desired == DesiredState::Run && !alloc.state.is_terminal());
     let running = live.map(|alloc| alloc.group).collect();
     let (origin, is_stopped) = (export.origin.unwrap_or_default(), status.summary.health == Health::Stopped);
     Ok(Some(Existing { job, origin, bound_node, is_stopped, running }))
