@@ -21,6 +21,9 @@ use crate::tables::Tables;
 /// How long the agent may take to report a task that has just started. Docker's resolver gives up after 4 seconds.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Large enough for one connection tracking entry.
+const ENTRY_BYTES: usize = 1024;
+
 // From `linux/netfilter/nfnetlink_conntrack.h`.
 const IPCTNL_MSG_CT_GET: u16 = 0x101;
 const CTA_TUPLE_ORIG: u16 = 1;
@@ -77,22 +80,26 @@ impl Flow {
 
     /// Looks up a flow by the addresses that this process sees. Returns `None` if it was not redirected.
     pub(crate) fn find(protocol: Protocol, peer: SocketAddrV4, local: SocketAddrV4) -> Option<Self> {
-        let mut buffer = [0; 1024];
+        let mut buffer = [0; ENTRY_BYTES];
         let response = get_entry(protocol, peer, local, &mut buffer)
             .inspect_err(|error| tracing::debug!(%peer, %error, "cannot find a tracked connection"))
             .ok()?;
         let (_, entry) = netlink::messages(response).next()?;
+
         let word = |path: &[u16]| Some(u32::from_be_bytes(*netlink::find(entry, path)?.first_chunk()?));
         let address = |kind| word(&[CTA_TUPLE_ORIG, CTA_TUPLE_IP, kind]).map(Ipv4Addr::from);
         let port = netlink::find(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_DST_PORT])?;
         let destination =
             SocketAddrV4::new(address(CTA_IP_V4_DST)?, u16::from_be_bytes(*port.first_chunk()?));
         // The kernel redirects local packets to loopback, and the others to the address of their interface.
-        let origin = match local.ip().is_loopback() {
-            true => Origin::Host(word(&[CTA_MARK])?),
-            false => Origin::Container(address(CTA_IP_V4_SRC)?),
+        let origin = if local.ip().is_loopback() {
+            Origin::Host(word(&[CTA_MARK])?)
+        } else {
+            Origin::Container(address(CTA_IP_V4_SRC)?)
         };
-        (destination != local).then_some(Self { origin, destination })
+
+        let was_redirected = destination != local;
+        was_redirected.then_some(Self { origin, destination })
     }
 }
 
@@ -112,8 +119,12 @@ fn get_entry(
     ];
     let tuple = nested(CTA_TUPLE_REPLY, &[nested(CTA_TUPLE_IP, &addresses), nested(CTA_TUPLE_PROTO, &ports)]);
     let request = netlink::netfilter_message(IPCTNL_MSG_CT_GET, 0, 0, &[tuple]);
-    let open = || netlink::open(Some(rustix::net::netlink::NETFILTER), 0);
-    let socket = CONNTRACK.take().map_or_else(open, Ok)?;
+
+    // Each thread keeps its socket, so that it needs no lock and gets only its own responses.
+    let socket = match CONNTRACK.take() {
+        Some(socket) => socket,
+        None => netlink::open(Some(rustix::net::netlink::NETFILTER), 0)?,
+    };
     let response = netlink::request(&socket, &request, buffer);
     CONNTRACK.set(Some(socket));
     response
@@ -121,11 +132,13 @@ fn get_entry(
 
 impl Origin {
     pub(crate) async fn wait_for_alloc(self, tables: &Tables) -> Option<AllocId> {
-        let (mut allocs, mut found) = (tables.allocs.subscribe(), None);
+        let mut allocs = tables.allocs.subscribe();
+        let mut found = None;
         let known = allocs.wait_for(|allocs| {
             found = self.alloc(allocs);
             found.is_some()
         });
+        // After a timeout, `found` is still `None`.
         drop(tokio::time::timeout(START_TIMEOUT, known).await);
         found
     }
@@ -147,15 +160,26 @@ impl Origin {
 fn alloc_with_mark(allocs: &BTreeMap<AllocId, LocalAlloc>, mark: u32) -> Option<AllocId> {
     MARKS.with_borrow_mut(|marks| {
         let has_source = |id, source| allocs.get(id).is_some_and(|own| own.sources.contains(source));
-        if !marks.get(&mark).is_some_and(|(id, source)| has_source(id, source)) {
-            let root = cgroups::root()?;
-            let sources = allocs.iter().flat_map(|(id, alloc)| alloc.sources.iter().map(move |it| (*id, it)));
-            let entries = sources.filter_map(|(id, source)| match source {
-                Source::Cgroup(path) => Some((cgroups::mark(&root, path)?, (id, source.clone()))),
-                Source::Address(_) => None,
-            });
-            *marks = entries.collect();
+        let is_cached = marks.get(&mark).is_some_and(|(id, source)| has_source(id, source));
+        if !is_cached {
+            *marks = read_marks(allocs)?;
         }
         marks.get(&mark).map(|(id, _)| *id)
     })
+}
+
+/// Computes the marks of the cgroups that exist. Returns `None` if cgroup v2 is not mounted.
+fn read_marks(allocs: &BTreeMap<AllocId, LocalAlloc>) -> Option<BTreeMap<u32, (AllocId, Source)>> {
+    let root = cgroups::root()?;
+    let mut marks = BTreeMap::new();
+    for (id, alloc) in allocs {
+        for source in &alloc.sources {
+            if let Source::Cgroup(path) = source
+                && let Some(mark) = cgroups::mark(&root, path)
+            {
+                marks.insert(mark, (*id, source.clone()));
+            }
+        }
+    }
+    Some(marks)
 }

@@ -33,12 +33,17 @@ pub(crate) fn mark(root: &Path, cgroup: &str) -> Option<u32> {
 /// The kernel's `jhash` of eight bytes with seed 1, scaled like `reciprocal_scale`.
 pub(crate) fn hash(id: u64) -> u32 {
     let key = u64::from_le_bytes(id.to_ne_bytes());
+    // `JHASH_INITVAL`, plus the length and the seed.
     let initial = 0xdead_beef_u32 + 8 + 1;
     let mut state = [initial.wrapping_add(key as u32), initial.wrapping_add((key >> 32) as u32), initial];
+
+    // These are the seven rounds of `__jhash_final`.
     for (round, bits) in [14, 11, 25, 16, 4, 14, 24].into_iter().enumerate() {
-        let (target, source) = ((round + 2) % 3, state[(round + 1) % 3]);
+        let target = (round + 2) % 3;
+        let source = state[(round + 1) % 3];
         state[target] = (state[target] ^ source).wrapping_sub(source.rotate_left(bits));
     }
+
     ((u64::from(state[2]) * u64::from(u32::MAX)) >> 32) as u32
 }
 

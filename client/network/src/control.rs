@@ -115,10 +115,20 @@ impl Settings {
     /// Returns the arguments that follow the name of the program.
     #[must_use]
     pub fn to_arguments(&self) -> Vec<std::ffi::OsString> {
-        let addresses = self.ingress.iter().flat_map(|it| [Some(it.http), it.https]).flatten();
-        let rest = [self.node.to_string(), self.port.to_string(), self.binary.clone()];
-        let rest = rest.into_iter().chain(addresses.map(|address| address.to_string()));
-        [SUBCOMMAND.into(), self.data_dir.clone().into()].into_iter().chain(rest.map(Into::into)).collect()
+        let mut arguments: Vec<std::ffi::OsString> = vec![
+            SUBCOMMAND.into(),
+            self.data_dir.clone().into(),
+            self.node.to_string().into(),
+            self.port.to_string().into(),
+            self.binary.clone().into(),
+        ];
+        if let Some(IngressAddresses { http, https }) = self.ingress {
+            arguments.push(http.to_string().into());
+            if let Some(https) = https {
+                arguments.push(https.to_string().into());
+            }
+        }
+        arguments
     }
 
     /// Reverses [`Self::to_arguments`]. Returns `None` for the arguments of any other command.
@@ -127,7 +137,10 @@ impl Settings {
         arguments.next().filter(|command| command == SUBCOMMAND)?;
         let data_dir = arguments.next()?.into();
         let mut next = || arguments.next()?.into_string().ok();
-        let (node, port, binary) = (next()?.parse().ok()?, next()?.parse().ok()?, next()?);
+        let node = next()?.parse().ok()?;
+        let port = next()?.parse().ok()?;
+        let binary = next()?;
+
         let mut address = || next()?.parse().ok();
         let ingress = address().map(|http| IngressAddresses { http, https: address() });
         Some(Self { data_dir, node, port, binary, ingress })

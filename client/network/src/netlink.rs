@@ -6,7 +6,12 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::net::netlink::SocketAddrNetlink;
 use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
 
+/// The size of `struct nlmsghdr`: the length, type, flags, sequence number and port ID.
 const HEADER_BYTES: usize = 16;
+/// The size of `struct nlattr`: the length and the type.
+const ATTRIBUTE_HEADER_BYTES: usize = 4;
+/// Messages and attributes are padded to a multiple of this size.
+const ALIGNMENT: usize = 4;
 /// The size of `struct nfgenmsg`, which precedes the attributes of a netfilter message.
 const NETFILTER_HEADER_BYTES: usize = 4;
 const NLMSG_ERROR: u16 = 2;
@@ -26,6 +31,8 @@ pub(crate) fn open(protocol: Option<Protocol>, groups: u32) -> io::Result<OwnedF
 pub(crate) fn request<'b>(socket: &OwnedFd, bytes: &[u8], buffer: &'b mut [u8]) -> io::Result<&'b [u8]> {
     rustix::net::send(socket, bytes, SendFlags::empty())?;
     let response = receive(socket, buffer)?;
+
+    // An acknowledgment is an error message with the code 0.
     let error = messages(response).find(|(kind, _)| *kind == NLMSG_ERROR);
     match error.and_then(|(_, body)| body.first_chunk()).map(|code| i32::from_ne_bytes(*code)) {
         Some(code) if code < 0 => Err(io::Error::from_raw_os_error(-code)),
@@ -47,8 +54,9 @@ pub(crate) fn netfilter_message(kind: u16, flags: u16, resource: u16, attributes
 }
 
 pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let mut bytes = [&(4 + value.len() as u16).to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
-    bytes.resize(bytes.len().next_multiple_of(4), 0);
+    let length = (ATTRIBUTE_HEADER_BYTES + value.len()) as u16;
+    let mut bytes = [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
+    bytes.resize(bytes.len().next_multiple_of(ALIGNMENT), 0);
     bytes
 }
 
@@ -62,7 +70,7 @@ pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = (u16, &[u8])
         let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
         let body = datagram.get(HEADER_BYTES..length)?;
         let kind = u16::from_ne_bytes([datagram[4], datagram[5]]);
-        datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();
+        datagram = datagram.get(length.next_multiple_of(ALIGNMENT)..).unwrap_or_default();
         Some((kind, body))
     })
 }
@@ -72,11 +80,12 @@ pub(crate) fn find<'m>(body: &'m [u8], path: &[u16]) -> Option<&'m [u8]> {
     path.iter().try_fold(body.get(NETFILTER_HEADER_BYTES..)?, |mut attributes, wanted| {
         loop {
             let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
-            let value = attributes.get(4..length)?;
-            if u16::from_ne_bytes([attributes[2], attributes[3]]) & !NLA_F_NESTED == *wanted {
+            let value = attributes.get(ATTRIBUTE_HEADER_BYTES..length)?;
+            let kind = u16::from_ne_bytes([attributes[2], attributes[3]]) & !NLA_F_NESTED;
+            if kind == *wanted {
                 return Some(value);
             }
-            attributes = attributes.get(length.next_multiple_of(4)..)?;
+            attributes = attributes.get(length.next_multiple_of(ALIGNMENT)..)?;
         }
     })
 }

@@ -29,7 +29,9 @@ impl ResolvConf {
     }
 
     fn parse(text: &str, host_name: &str) -> Self {
-        let (mut servers, mut sets_ndots) = (Vec::new(), false);
+        let mut servers = Vec::new();
+        let mut sets_ndots = false;
+        // Without a `search` or `domain` line, the domain of the host name applies.
         let mut domain = host_name.split_once('.').map(|(_, domain)| domain);
         for line in text.lines() {
             let mut words = line.split_whitespace();
@@ -40,10 +42,12 @@ impl ResolvConf {
                 _ => {}
             }
         }
+
         servers.truncate(MAX_SERVERS);
         if servers.is_empty() {
             servers.push((Ipv4Addr::LOCALHOST, DNS_PORT).into());
         }
+
         let domain = domain.map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
         Self { servers, search_domain: domain.filter(|domain| !domain.is_empty()), sets_ndots }
     }
@@ -51,6 +55,7 @@ impl ResolvConf {
 
 /// Returns the name servers that Docker is configured to give to containers instead of the host's.
 pub(crate) fn docker_servers() -> Vec<SocketAddr> {
+    // A missing or invalid file configures no servers.
     let text = std::fs::read("/etc/docker/daemon.json").unwrap_or_default();
     let config: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
     let servers = config["dns"].as_array().into_iter().flatten();
@@ -62,7 +67,9 @@ fn parse_server(text: &str) -> Option<SocketAddr> {
         let scope = interface.parse().or_else(|_| nix::net::if_::if_nametoindex(interface)).ok()?;
         return Some(SocketAddrV6::new(address.parse().ok()?, DNS_PORT, 0, scope).into());
     }
+
     match text.parse().ok()? {
+        // These addresses lead to this process, so forwarding to them would loop.
         IpAddr::V4(NAME_SERVER | BARE_FIRST_NAME_SERVER) => None,
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Some((Ipv4Addr::LOCALHOST, DNS_PORT).into()),
         address => Some((address, DNS_PORT).into()),

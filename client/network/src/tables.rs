@@ -37,6 +37,7 @@ impl UnreportedTraffic {
 
     /// Waits until there is traffic, and removes it. This method is cancel safe.
     pub async fn take(&self) -> TrafficReport {
+        // The wait cannot fail, because `self` is a sender.
         self.0.subscribe().wait_for(|sum| !sum.is_empty()).await.ok();
         self.0.send_replace(TrafficReport::default())
     }

@@ -60,10 +60,12 @@ impl Request {
                 response.add_answer(Record::from_rdata(name, TTL_SECONDS, RData::A(address.into())));
             }
         }
+
         let mut bytes = Vec::new();
         let mut encoder = BinEncoder::new(&mut bytes);
         encoder.set_max_size(if matches!(protocol, Protocol::Udp) { UDP_BYTES } else { u16::MAX });
         response.emit(&mut encoder).ok()?;
+
         // The buffer may end with a part of the record that did not fit.
         let length = encoder.offset();
         bytes.truncate(length);

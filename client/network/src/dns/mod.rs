@@ -31,6 +31,7 @@ pub const PORT: u16 = 4653;
 const MAX_DATAGRAM_BYTES: usize = 4096;
 /// How long a TCP client may take to send a request, or to read a response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a zone transfer may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after an error such as a lack of file descriptors.
@@ -53,6 +54,7 @@ pub fn bind() -> io::Result<Sockets> {
     };
     let udp = std::net::UdpSocket::bind(address).map_err(explain)?;
     setsockopt(&udp, sockopt::Ipv4PacketInfo, &true)?;
+
     Ok(Sockets { udp, tcp: std::net::TcpListener::bind(address).map_err(explain)? })
 }
 
@@ -63,7 +65,9 @@ pub fn bind() -> io::Result<Sockets> {
 pub async fn serve(tables: Arc<Tables>, Sockets { udp, tcp }: Sockets) -> io::Result<()> {
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
-    let (udp, tcp) = (Arc::new(UdpSocket::from_std(udp)?), TcpListener::from_std(tcp)?);
+    let udp = Arc::new(UdpSocket::from_std(udp)?);
+    let tcp = TcpListener::from_std(tcp)?;
+
     let resolver = Arc::new(Resolver::new(tables));
     let refresh = async {
         loop {
@@ -84,16 +88,22 @@ async fn serve_udp(resolver: &Arc<Resolver>, socket: &Arc<UdpSocket>) {
             sleep(RETRY_DELAY).await;
             continue;
         };
+
         let local = SocketAddrV4::new(u32::from_be(info.ipi_addr.s_addr).into(), PORT);
         let Some(flow) = Flow::find(Protocol::Udp, peer.into(), local) else { continue };
         let Some(permit) = resolver.admit(flow) else { continue };
-        let (resolver, socket, request) = (resolver.clone(), socket.clone(), buffer[..length].to_vec());
+
+        let resolver = resolver.clone();
+        let socket = socket.clone();
+        let request = buffer[..length].to_vec();
         tokio::spawn(async move {
             let _permit = permit;
             let Some(response) = resolver.respond(Protocol::Udp, flow, &request).await else { return };
+
             // The kernel reverses the redirect only if the response comes from the address that received the request.
             let info = in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: info.ipi_addr, ..info };
-            let (data, source) = ([IoSlice::new(&response)], [ControlMessage::Ipv4PacketInfo(&info)]);
+            let data = [IoSlice::new(&response)];
+            let source = [ControlMessage::Ipv4PacketInfo(&info)];
             if let Err(error) = sendmsg(socket.as_raw_fd(), &data, &source, MsgFlags::empty(), Some(&peer)) {
                 tracing::debug!(%peer, %error, "cannot send a DNS response");
             }
@@ -101,8 +111,10 @@ async fn serve_udp(resolver: &Arc<Resolver>, socket: &Arc<UdpSocket>) {
     }
 }
 
+/// Returns the length of a datagram, its sender, and the local address that received it.
 fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SockaddrIn, in_pktinfo)> {
-    let (mut data, mut control) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(in_pktinfo));
+    let mut data = [IoSliceMut::new(buffer)];
+    let mut control = nix::cmsg_space!(in_pktinfo);
     let message = recvmsg(socket.as_raw_fd(), &mut data, Some(&mut control), MsgFlags::empty())?;
     match (message.address, message.cmsgs()?.next()) {
         (Some(peer), Some(ControlMessageOwned::Ipv4PacketInfo(info))) => Ok((message.bytes, peer, info)),
@@ -118,6 +130,7 @@ async fn serve_tcp(resolver: &Arc<Resolver>, listener: &TcpListener) {
         };
         let Some(flow) = Flow::of_stream(&stream) else { continue };
         let Some(permit) = resolver.admit(flow) else { continue };
+
         let resolver = resolver.clone();
         tokio::spawn(async move {
             let _permit = permit;
@@ -132,14 +145,16 @@ async fn serve_connection(resolver: &Resolver, flow: Flow, mut stream: TcpStream
     stream.set_nodelay(true)?;
     loop {
         let request = timeout(CLIENT_TIMEOUT, read_frame(&mut stream)).await??;
+
         // A process could reach its name server without this one, so its zone transfers pass through.
         let is_process = matches!(flow.origin, Origin::Host(_));
-        if is_process && Request::parse(&request).is_some_and(|it| !it.is_lookup()) {
+        if is_process && Request::parse(&request).is_some_and(|parsed| !parsed.is_lookup()) {
             let mut server = timeout(CLIENT_TIMEOUT, TcpStream::connect(flow.destination)).await??;
             timeout(CLIENT_TIMEOUT, write_frame(&mut server, &request)).await??;
             timeout(TRANSFER_TIMEOUT, tokio::io::copy_bidirectional(&mut stream, &mut server)).await??;
             return Ok(());
         }
+
         let Some(response) = resolver.respond(Protocol::Tcp, flow, &request).await else { return Ok(()) };
         timeout(CLIENT_TIMEOUT, write_frame(&mut stream, &response)).await??;
     }

@@ -43,6 +43,7 @@ impl Resolver {
     /// Follows the host's configuration, and reports a full pool.
     pub(super) fn refresh(&self) {
         self.set_configuration(read_configuration());
+
         let message = self.requests.exhausted().map(|full| {
             format!(
                 "{} sends more DNS requests than the name servers answer, and the excess is dropped; \
@@ -55,9 +56,8 @@ impl Resolver {
 
     fn set_configuration(&self, host: ResolvConf) {
         let before = self.host.send_replace(host).search_domain;
-        if let Some(domain) =
-            before.filter(|domain| self.host.borrow().search_domain.as_ref() != Some(domain))
-        {
+        let is_changed = self.host.borrow().search_domain != before;
+        if is_changed && let Some(domain) = before {
             self.earlier_domains.send_modify(|domains| {
                 domains.retain(|other| *other != domain);
                 domains.insert(0, domain);
@@ -81,6 +81,7 @@ impl Resolver {
             Origin::Host(_) => Resolution::Foreign,
             Origin::Container(_) => return request.error(ResponseCode::Refused),
         };
+
         match resolution {
             // While the range overlaps a route, a virtual address would lead to some other machine.
             Resolution::Address(_) | Resolution::Addresses(_)
@@ -100,7 +101,8 @@ impl Resolver {
 
     /// Waits for the tables to contain a task that has just started, if the response depends on it.
     async fn wait_for_resolution(&self, flow: Flow, request: &Request) -> Resolution {
-        let (mut allocs, mut catalog) = (self.tables.allocs.subscribe(), self.tables.catalog.subscribe());
+        let mut allocs = self.tables.allocs.subscribe();
+        let mut catalog = self.tables.catalog.subscribe();
         let deadline = tokio::time::Instant::now() + START_TIMEOUT;
         loop {
             let (resolution, is_known) =
@@ -114,6 +116,7 @@ impl Resolver {
             if is_final {
                 return resolution;
             }
+
             tokio::select! {
                 _ = allocs.changed() => {}
                 _ = catalog.changed() => {}
@@ -126,19 +129,33 @@ impl Resolver {
         }
     }
 
+    /// Tries the name as written, and then without each search domain that the caller may have appended.
     fn resolve(&self, flow: Flow, caller: Option<&LocalAlloc>, request: &Request) -> Resolution {
         let host = self.host.borrow();
+        let earlier_domains = self.earlier_domains.borrow();
+        let catalog = self.tables.catalog.borrow();
+        let labels = request.labels();
+        let group = caller.map(|alloc| &alloc.group);
+
+        let as_written = resolve(&catalog, group, &labels, None);
         // Docker copies the host's `ndots` into containers.
         let appends_first = *flow.destination.ip() != BARE_FIRST_NAME_SERVER || host.sets_ndots;
-        let (earlier, catalog, labels) =
-            (self.earlier_domains.borrow(), self.tables.catalog.borrow(), request.labels());
-        let earlier = earlier.iter().filter(|_| matches!(flow.origin, Origin::Container(_)));
-        let domains =
-            host.search_domain.iter().chain(earlier).chain(caller.iter().flat_map(|it| &it.search_domains));
-        let domains = [None].into_iter().chain(domains.filter(|_| appends_first).map(|it| Some(it.as_str())));
-        let mut results =
-            domains.map(|domain| resolve(&catalog, caller.map(|it| &it.group), &labels, domain));
-        results.find(|result| *result != Resolution::Foreign).unwrap_or(Resolution::Foreign)
+        if as_written != Resolution::Foreign || !appends_first {
+            return as_written;
+        }
+
+        let earlier: &[String] = match flow.origin {
+            Origin::Container(_) => earlier_domains.as_slice(),
+            Origin::Host(_) => &[],
+        };
+        let own = caller.into_iter().flat_map(|alloc| &alloc.search_domains);
+        for domain in host.search_domain.iter().chain(earlier).chain(own) {
+            let resolution = resolve(&catalog, group, &labels, Some(domain.as_str()));
+            if resolution != Resolution::Foreign {
+                return resolution;
+            }
+        }
+        Resolution::Foreign
     }
 
     fn upstreams(&self, flow: Flow) -> Vec<SocketAddr> {
@@ -146,11 +163,17 @@ impl Resolver {
         if let Origin::Host(_) = flow.origin {
             return vec![flow.destination.into()];
         }
-        let own =
-            self.with_caller(flow, |caller| caller.map(|it| it.name_servers.clone()).unwrap_or_default());
-        // The host's loopback interface is not the container's.
-        let own = own.iter().map(IpAddr::to_canonical).filter(|it| !it.is_loopback() && !it.is_unspecified());
-        let own: Vec<SocketAddr> = own.take(MAX_SERVERS).map(|address| (address, DNS_PORT).into()).collect();
+
+        let configured = self
+            .with_caller(flow, |caller| caller.map(|alloc| alloc.name_servers.clone()).unwrap_or_default());
+        let own: Vec<SocketAddr> = configured
+            .iter()
+            .map(IpAddr::to_canonical)
+            // The host's loopback interface is not the container's.
+            .filter(|address| !address.is_loopback() && !address.is_unspecified())
+            .take(MAX_SERVERS)
+            .map(|address| (address, DNS_PORT).into())
+            .collect();
         if own.is_empty() { self.host.borrow().servers.clone() } else { own }
     }
 
@@ -161,7 +184,8 @@ impl Resolver {
 }
 
 fn read_configuration() -> ResolvConf {
-    let (host, of_docker) = (ResolvConf::of_host(), docker_servers());
+    let host = ResolvConf::of_host();
+    let of_docker = docker_servers();
     if of_docker.is_empty() { host } else { ResolvConf { servers: of_docker, ..host } }
 }
 

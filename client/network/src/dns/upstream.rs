@@ -19,16 +19,23 @@ const FAILOVER_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the first useful response, or else the last failure that a server reported.
 pub(super) async fn forward(protocol: Protocol, servers: &[SocketAddr], request: &[u8]) -> Option<Vec<u8>> {
-    let (mut servers, mut pending, mut last) = (servers.iter(), JoinSet::new(), None);
+    let mut servers = servers.iter();
+    let mut pending = JoinSet::new();
+    let mut last_failure = None;
     loop {
         if let Some(&server) = servers.next() {
             pending.spawn(timeout(TIMEOUT, exchange(protocol, server, request.to_vec())));
         }
-        match timeout(FAILOVER_DELAY, pending.join_next()).await {
-            Ok(Some(Ok(Ok(Ok(response))))) if is_server_failure(&response) => last = Some(response),
-            Ok(Some(Ok(Ok(Ok(response))))) => return Some(response),
-            Ok(None) => return last,
-            Ok(Some(_)) | Err(_) => {}
+
+        // After a silence or an error, the next server is asked. The earlier exchanges continue.
+        let Ok(finished) = timeout(FAILOVER_DELAY, pending.join_next()).await else { continue };
+        let Some(outcome) = finished else { return last_failure };
+        let Ok(Ok(Ok(response))) = outcome else { continue };
+
+        if is_server_failure(&response) {
+            last_failure = Some(response);
+        } else {
+            return Some(response);
         }
     }
 }
@@ -39,17 +46,20 @@ async fn exchange(protocol: Protocol, server: SocketAddr, request: Vec<u8>) -> i
         write_frame(&mut stream, &request).await?;
         return read_frame(&mut stream).await;
     }
+
     // Each request has its own socket, so its port is random and no caller can receive another's response.
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(&request).await?;
+
     loop {
         // The buffer is allocated only when a datagram or an error has arrived.
         socket.peek(&mut [0]).await?;
         let mut response = Vec::with_capacity(u16::MAX.into());
         socket.recv_buf(&mut response).await?;
+        // The first two bytes are the ID of the message.
         if response.first_chunk::<2>() == request.first_chunk() {
             response.shrink_to_fit();
             return Ok(response);
@@ -59,11 +69,10 @@ async fn exchange(protocol: Protocol, server: SocketAddr, request: Vec<u8>) -> i
 
 /// Reads a message with its length prefix. Memory is allocated only for the bytes that arrive.
 pub(super) async fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let (length, mut message) = (stream.read_u16().await?, Vec::new());
-    match stream.take(length.into()).read_to_end(&mut message).await? == usize::from(length) {
-        true => Ok(message),
-        false => Err(io::ErrorKind::UnexpectedEof.into()),
-    }
+    let length = stream.read_u16().await?;
+    let mut message = Vec::new();
+    let received = stream.take(length.into()).read_to_end(&mut message).await?;
+    if received == usize::from(length) { Ok(message) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
 pub(super) async fn write_frame(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {

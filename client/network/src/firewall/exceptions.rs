@@ -28,6 +28,7 @@ async fn update_iptables(chain: &str, ports: &[u16]) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         listing => listing?,
     };
+
     for change in iptables_changes(&listing, chain, ports) {
         let command = format!("iptables -w {change}");
         run(&command, "").await.map_err(|error| with_command(&error, &command))?;
@@ -35,33 +36,44 @@ async fn update_iptables(chain: &str, ports: &[u16]) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns the arguments of the `iptables` commands that add the missing exceptions and delete the stale ones.
 fn iptables_changes(listing: &str, chain: &str, ports: &[u16]) -> Vec<String> {
     let rule = |port| {
         format!(
             "{chain} -m conntrack --ctstate DNAT --ctreplsrcport {port} -m comment --comment {COMMENT} -j ACCEPT"
         )
     };
+
     let (own, others): (Vec<&str>, Vec<&str>) = listing.lines().partition(|line| line.contains(COMMENT));
     let can_block = others.iter().any(|line| !line.starts_with('#') && !line.ends_with(" ACCEPT"));
-    let wanted: Vec<String> = ports.iter().filter(|_| can_block).map(rule).collect();
+    let wanted: Vec<String> = if can_block { ports.iter().map(rule).collect() } else { Vec::new() };
     let own: Vec<String> = own.iter().map(|line| line.trim_start_matches("-A ").replace('"', "")).collect();
-    let missing = wanted.iter().filter(|rule| !own.contains(rule)).map(|rule| format!("-I {rule}"));
-    missing.chain(own.iter().filter(|rule| !wanted.contains(rule)).map(|rule| format!("-D {rule}"))).collect()
+
+    let insertions = wanted.iter().filter(|rule| !own.contains(rule)).map(|rule| format!("-I {rule}"));
+    let deletions = own.iter().filter(|rule| !wanted.contains(rule)).map(|rule| format!("-D {rule}"));
+    insertions.chain(deletions).collect()
 }
 
 /// Returns the input and output filters for IPv4 as `FAMILY TABLE CHAIN`, except for those of minijob and iptables.
 fn filter_chains(listing: &str) -> Vec<String> {
-    let (mut chains, mut table, mut chain) = (Vec::new(), ("", ""), "");
+    let mut chains = Vec::new();
+    let mut family = "";
+    let mut table = "";
+    let mut chain = "";
     for line in listing.lines() {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["table", family, name, ..] => table = (family, name),
+            ["table", new_family, name, ..] => {
+                family = new_family;
+                table = name;
+            }
             ["chain", name, ..] => chain = name,
-            ["type", "filter", "hook", "input" | "output", ..] => match (table, chain) {
+            ["type", "filter", "hook", "input" | "output", ..] => {
                 // iptables refuses to work with a table that has a rule from `nft`.
-                ((_, TABLE), _) | (("ip", _), "INPUT" | "OUTPUT") => {}
-                ((family @ ("ip" | "inet"), name), _) => chains.push(format!("{family} {name} {chain}")),
-                _ => {}
-            },
+                let is_of_iptables = family == "ip" && matches!(chain, "INPUT" | "OUTPUT");
+                if matches!(family, "ip" | "inet") && table != TABLE && !is_of_iptables {
+                    chains.push(format!("{family} {table} {chain}"));
+                }
+            }
             _ => {}
         }
     }
@@ -79,16 +91,20 @@ async fn update_nftables(chain: &str, ports: &[u16]) -> io::Result<()> {
     nft(&script).await.map_err(|error| with_command(&error, &format!("nft '{script}'")))
 }
 
+/// Returns the `nft` commands that add the missing exceptions and delete the stale ones.
 fn nftables_changes(listing: &str, chain: &str, ports: &[u16]) -> Vec<String> {
     let (own, others): (Vec<&str>, Vec<&str>) = listing.lines().partition(|line| line.contains(COMMENT));
     let mut words = others.iter().flat_map(|line| line.split([' ', '\t', ';', ',']));
     let can_block = words.any(|word| ["drop", "reject", "jump", "goto", "vmap"].contains(&word));
     let ports = if can_block { ports } else { &[] };
+
     let comment = |port: &u16| format!("comment \"{COMMENT} {port}\"");
     let missing = ports.iter().filter(|port| !listing.contains(&comment(port)));
     let stale = own.iter().filter(|line| !ports.iter().any(|port| line.contains(&comment(port))));
+
     let insert =
         |port| format!("insert rule {chain} ct status dnat th dport {port} accept {}", comment(port));
+    // A line of the listing ends with `# handle N`.
     let delete = |line: &&str| Some(format!("delete rule {chain} {}", line.rsplit_once("# ")?.1));
     missing.map(insert).chain(stale.filter_map(delete)).collect()
 }

@@ -25,20 +25,39 @@ const NFTA_CHAIN_HOOK: u16 = 4;
 const NFTA_CHAIN_TYPE: u16 = 7;
 const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_RULE_EXPRESSIONS: u16 = 4;
+const NFTA_HOOK_HOOKNUM: u16 = 1;
+const NFTA_HOOK_PRIORITY: u16 = 2;
+const NFTA_LIST_ELEM: u16 = 1;
+const NFTA_EXPR_NAME: u16 = 1;
+const NFTA_EXPR_DATA: u16 = 2;
+const NFTA_CT_DREG: u16 = 1;
+const NFTA_CT_KEY: u16 = 2;
+const NFT_REG_1: u32 = 1;
+const NFT_CT_STATE: u32 = 0;
 const NF_INET_LOCAL_OUT: u32 = 3;
+
+/// `NFTA_TABLE_NAME`, `NFTA_CHAIN_TABLE` and `NFTA_RULE_TABLE` all have this value.
+const TABLE_NAME_ATTRIBUTE: u16 = 1;
 
 /// Creates the table. The kernel deletes it when the returned socket is closed.
 pub(super) fn hold() -> io::Result<OwnedFd> {
     let text = |kind, text: &str| attribute(kind, format!("{text}\0").as_bytes());
     let number = |kind, number: u32| attribute(kind, &number.to_be_bytes());
+
     // During an upgrade, two processes have such a table.
-    let table = || text(1, &format!("minijob-{}", std::process::id()));
-    // The attributes are the hook and the priority.
-    let hook = nested(NFTA_CHAIN_HOOK, &[number(1, NF_INET_LOCAL_OUT), number(2, 0)]);
-    // One expression, which loads the connection's state (key 0) into register 1 and has no effect.
-    let load_state = nested(1, &[text(1, "ct"), nested(2, &[number(1, 1), number(2, 0)])]);
+    let table = || text(TABLE_NAME_ATTRIBUTE, &format!("minijob-{}", std::process::id()));
+    let hook = nested(
+        NFTA_CHAIN_HOOK,
+        &[number(NFTA_HOOK_HOOKNUM, NF_INET_LOCAL_OUT), number(NFTA_HOOK_PRIORITY, 0)],
+    );
     let chain = [table(), text(NFTA_CHAIN_NAME, "hold"), hook, text(NFTA_CHAIN_TYPE, "nat")];
+
+    // The rule's only expression loads the connection's state into a register, and has no effect.
+    let operands =
+        nested(NFTA_EXPR_DATA, &[number(NFTA_CT_DREG, NFT_REG_1), number(NFTA_CT_KEY, NFT_CT_STATE)]);
+    let load_state = nested(NFTA_LIST_ELEM, &[text(NFTA_EXPR_NAME, "ct"), operands]);
     let rule = [table(), text(NFTA_RULE_CHAIN, "hold"), nested(NFTA_RULE_EXPRESSIONS, &[load_state])];
+
     let batch = [
         netfilter_message(NFNL_MSG_BATCH_BEGIN, 0, NFNL_SUBSYS_NFTABLES, &[]),
         netfilter_message(NFT_MSG_NEWTABLE, 0, 0, &[table(), number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)]),

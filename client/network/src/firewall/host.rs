@@ -25,19 +25,23 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// Creates the parent cgroups if they are missing.
-    pub(super) fn read() -> Result<Self, String> {
+    /// Creates the parent cgroups if they are missing, and reads the host's properties.
+    pub(super) fn prepare() -> Result<Self, String> {
         let not_mounted = "cgroup v2 is not mounted; boot the host with `systemd.unified_cgroup_hierarchy=1`";
         let root = cgroups::root().ok_or(not_mounted)?;
         let controllers = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
         let has_cpu = controllers.split_whitespace().any(|name| name == "cpu");
+        let names = if has_cpu { &PARENTS[..1] } else { &PARENTS[..] };
+
         let mut parents = Vec::new();
-        for dir in PARENTS.iter().take(if has_cpu { 1 } else { 2 }).map(|name| root.join(name)) {
+        for name in names {
+            let dir = root.join(name);
             let created = fs::create_dir_all(dir.join(ANCHOR)).and_then(|()| dir.metadata());
             let id =
                 created.map_err(|error| format!("cannot create cgroup {}: {error}", dir.display()))?.ino();
             parents.push(cgroups::hash(id));
         }
+
         let name_servers = ResolvConf::of_host().servers.iter().map(SocketAddr::ip).collect();
         Ok(Self { parents, name_servers, fallback_server: fallback_server() })
     }
@@ -59,6 +63,7 @@ pub(super) fn fallback_server() -> Ipv4Addr {
 pub(super) fn release_cgroups() {
     let Some(root) = cgroups::root() else { return };
     for parent in PARENTS.map(|name| root.join(name)) {
+        // Most hosts have only one of the parents.
         fs::remove_dir(parent.join(ANCHOR)).ok();
     }
 }

@@ -14,6 +14,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use proto::catalog::DEFAULT_RANGE;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -31,11 +32,13 @@ pub(crate) const RANGE_PROBLEM: &str = "service address range";
 
 /// How often the host's name servers and cgroups are compared with the rules.
 const HOST_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the lease of the redirects is renewed. It must be well below the lease's lifetime.
 const LEASE_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum time between two reactions to the changes of other programs.
 const SETTLE_DELAY: Duration = Duration::from_millis(200);
 /// How often to repeat a step that failed, or whose inputs send no notifications.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// How often to repeat a step that succeeded, in case a notification was missed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Checks that the host supports the rules, without installing them.
@@ -46,12 +49,14 @@ pub async fn check() -> Result<(), String> {
     if !rustix::process::geteuid().is_root() {
         return Err("the agent does not run as root".to_owned());
     }
+
     let explain = |error: io::Error, package: &str| match error.kind() {
         io::ErrorKind::NotFound => format!("{package} is not installed; install it, and restart the agent"),
         _ => format!("{error}; service names need Linux 5.13 and nftables 1.0 or later"),
     };
     let routing = Routing { range: Some(DEFAULT_RANGE), ..Routing::default() };
-    let script = rules::install(Ports { proxy: 1, dns: 2 }, &Host::read()?, &routing, &BTreeSet::new());
+    // The script is only checked, so any ports will do.
+    let script = rules::install(Ports { proxy: 1, dns: 2 }, &Host::prepare()?, &routing, &BTreeSet::new());
     command::run("nft --check -f -", &script).await.map_err(|error| explain(error, "nftables"))?;
     Routes::read(DEFAULT_RANGE).await.map(drop).map_err(|error| explain(error, "iproute2"))
 }
@@ -70,37 +75,29 @@ pub async fn run(tables: Arc<Tables>, ports: Ports, live: watch::Receiver<BTreeS
 /// Removes the rules, if there are any. One rule stays until the next reboot, which forwards the queries of running
 /// containers to the host's name server.
 pub async fn remove() -> io::Result<()> {
-    if command::run(&format!("nft --terse list table inet {TABLE}"), "").await.is_err() {
+    let has_table = command::run(&format!("nft --terse list table inet {TABLE}"), "").await.is_ok();
+    if !has_table {
         return Ok(());
     }
-    nft(&rules::fallback_only(host::fallback_server(), &Routes::read(DEFAULT_RANGE).await?.uplinks)).await?;
+
+    let server = host::fallback_server();
+    let uplinks = Routes::read(DEFAULT_RANGE).await?.uplinks;
+    nft(&rules::fallback_only(server, &uplinks)).await?;
+
     host::release_cgroups();
+    // A failure to remove the route must not leave the exceptions behind.
     routes::remove().await.and(exceptions::update(&[]).await)
 }
 
 async fn follow_routes(tables: &Tables, routing: watch::Sender<Option<Routing>>) {
-    let (monitor, mut catalog) = (Monitor::routes(), tables.catalog.subscribe());
+    let monitor = Monitor::routes();
+    let mut catalog = tables.catalog.subscribe();
     loop {
         monitor.discard();
         let range = catalog.borrow().range();
-        let outcome = async {
-            let routes = Routes::read(range.unwrap_or(DEFAULT_RANGE)).await?;
-            let message = range.zip(routes.conflict.as_ref()).map(|(range, route)| {
-                format!(
-                    "service names do not work on this node, because their addresses ({range}) overlap the route \
-                     `{route}`; choose an unused range with `minijob operator settings set service_range=CIDR`"
-                )
-            });
-            let usable = range.filter(|_| message.is_none());
-            tables.set_problem(RANGE_PROBLEM, message);
-            let new = Some(Routing { range: usable, uplinks: routes.uplinks.clone() });
-            routing.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
-            match range {
-                Some(range) => routes.provide(range).await,
-                None => Ok(()),
-            }
-        };
-        let interval = report(tables, "route to services", "cannot route service addresses", outcome.await);
+        let outcome = update_routing(tables, range, &routing).await;
+        let interval = report(tables, "route to services", "cannot route service addresses", outcome);
+
         let settled_change = async {
             monitor.changed().await;
             sleep(SETTLE_DELAY).await;
@@ -112,6 +109,31 @@ async fn follow_routes(tables: &Tables, routing: watch::Sender<Option<Routing>>)
     }
 }
 
+/// Compares the range with the host's routes, publishes the result, and gives the range a route if it needs one.
+async fn update_routing(
+    tables: &Tables,
+    range: Option<Ipv4Net>,
+    routing: &watch::Sender<Option<Routing>>,
+) -> io::Result<()> {
+    let routes = Routes::read(range.unwrap_or(DEFAULT_RANGE)).await?;
+    let conflict = range.zip(routes.conflict.as_ref()).map(|(range, route)| {
+        format!(
+            "service names do not work on this node, because their addresses ({range}) overlap the route \
+             `{route}`; choose an unused range with `minijob operator settings set service_range=CIDR`"
+        )
+    });
+    let usable_range = if conflict.is_some() { None } else { range };
+    tables.set_problem(RANGE_PROBLEM, conflict);
+
+    let new = Some(Routing { range: usable_range, uplinks: routes.uplinks.clone() });
+    routing.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
+
+    match range {
+        Some(range) => routes.provide(range).await,
+        None => Ok(()),
+    }
+}
+
 async fn maintain_exceptions(tables: &Tables, ports: Ports) {
     let monitor = Monitor::other_rules();
     loop {
@@ -119,10 +141,13 @@ async fn maintain_exceptions(tables: &Tables, ports: Ports) {
         let outcome = exceptions::update(&[ports.proxy, ports.dns]).await;
         let effect = "the host's firewall may keep tasks from resolving and reaching services";
         let interval = report(tables, "host firewall", effect, outcome);
+
         // iptables-legacy sends no notifications.
         let is_legacy =
-            std::fs::read_to_string("/proc/net/ip_tables_names").is_ok_and(|it| it.contains("filter"));
-        timeout(if is_legacy { RETRY_INTERVAL } else { interval }, monitor.changed()).await.ok();
+            std::fs::read_to_string("/proc/net/ip_tables_names").is_ok_and(|names| names.contains("filter"));
+        let interval = if is_legacy { RETRY_INTERVAL } else { interval };
+        // A change and a timeout both lead to the next update.
+        timeout(interval, monitor.changed()).await.ok();
         sleep(SETTLE_DELAY).await;
     }
 }
@@ -140,6 +165,7 @@ struct Installed {
     host: Host,
     routing: Routing,
     live: BTreeSet<Ipv4Addr>,
+    /// When the lease was last renewed.
     renewed: Instant,
 }
 
@@ -152,14 +178,17 @@ async fn maintain_table(
     let _hooks = hooks::hold().inspect_err(
         |error| tracing::warn!(%error, "connections to services may not survive a firewall reload"),
     );
-    let (monitor, mut installed) = (Monitor::own_rules(), None);
+    let monitor = Monitor::own_rules();
+    let mut installed = None;
+
     loop {
-        let wanted = (routing.borrow_and_update().clone(), live.borrow_and_update().clone());
-        if let (Some(routing), live) = wanted {
+        let wanted_routing = routing.borrow_and_update().clone();
+        let wanted_live = live.borrow_and_update().clone();
+        if let Some(routing) = wanted_routing {
             let outcome = async {
-                let host = Host::read().map_err(io::Error::other)?;
+                let host = Host::prepare().map_err(io::Error::other)?;
                 report_name_servers(tables, &host);
-                let wanted = Installed { host, routing, live, renewed: Instant::now() };
+                let wanted = Installed { host, routing, live: wanted_live, renewed: Instant::now() };
                 let current = apply(installed.take(), wanted, ports, &monitor).await?;
                 tables.installed.send_replace(Some(current.live.clone()));
                 installed = Some(current);
@@ -167,6 +196,7 @@ async fn maintain_table(
             };
             report(tables, "rules for service names", "cannot install the nftables rules", outcome.await);
         }
+
         tokio::select! {
             Ok(()) = live.changed(), if installed.is_some() => {}
             Ok(()) = routing.changed() => {}
@@ -189,15 +219,23 @@ async fn apply(
     ports: Ports,
     monitor: &Monitor,
 ) -> io::Result<Installed> {
-    if let Some(old) = old.filter(|old| (&old.host, &old.routing) == (&new.host, &new.routing)) {
+    if let Some(old) = old
+        && old.host == new.host
+        && old.routing == new.routing
+    {
         let mut script = rules::change_live(&old.live, &new.live);
         let is_due = old.renewed.elapsed() >= LEASE_INTERVAL;
-        script.extend(is_due.then(rules::renew_lease));
+        if is_due {
+            script.push_str(&rules::renew_lease());
+        }
+        // If the update fails, the table is replaced below.
         if script.is_empty() || nft(&script).await.is_ok() {
             return Ok(Installed { renewed: if is_due { new.renewed } else { old.renewed }, ..new });
         }
     }
+
     nft(&rules::install(ports, &new.host, &new.routing, &new.live)).await?;
+    // The notifications so far are about this process's own change.
     monitor.discard();
     Ok(new)
 }

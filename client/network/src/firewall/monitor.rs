@@ -15,6 +15,7 @@ const NFTABLES_GROUP: u32 = 0x40;
 // From `linux/netfilter/nf_tables.h`. The first attribute of each of these messages is the name of the table.
 const NFT_MSG_NEWTABLE: u16 = 0xa00;
 const NFT_MSG_DELRULE: u16 = 0xa08;
+const TABLE_NAME_ATTRIBUTE: u16 = 1;
 const BUFFER_BYTES: usize = 8192;
 
 #[derive(Debug)]
@@ -35,6 +36,7 @@ impl Monitor {
         Self::new(Some(rustix::net::netlink::NETFILTER), NFTABLES_GROUP, is_relevant)
     }
 
+    /// Reports changes to the chains and rules of all other tables.
     pub(super) fn other_rules() -> Self {
         let is_relevant = |kind, body: &[u8]| is_own_rule(kind, body) == Some(false);
         Self::new(Some(rustix::net::netlink::NETFILTER), NFTABLES_GROUP, is_relevant)
@@ -62,13 +64,23 @@ impl Monitor {
     /// Discards the notifications that have arrived so far.
     pub(super) fn discard(&self) {
         let Some(socket) = &self.socket else { return };
-        let is_overrun = |error: io::Error| error.raw_os_error() == Some(nix::libc::ENOBUFS);
-        while netlink::receive(socket, &mut [0]).map_or_else(is_overrun, |_| true) {}
+        loop {
+            // A read removes a whole datagram. `ENOBUFS` reports lost notifications, and more may follow it.
+            if let Err(error) = netlink::receive(socket, &mut [0])
+                && error.raw_os_error() != Some(nix::libc::ENOBUFS)
+            {
+                return;
+            }
+        }
     }
 }
 
 /// Returns `None` unless the message is about a table, a chain or a rule.
 fn is_own_rule(kind: u16, body: &[u8]) -> Option<bool> {
-    let table = netlink::find(body, &[1]).filter(|_| (NFT_MSG_NEWTABLE..=NFT_MSG_DELRULE).contains(&kind))?;
+    if !(NFT_MSG_NEWTABLE..=NFT_MSG_DELRULE).contains(&kind) {
+        return None;
+    }
+
+    let table = netlink::find(body, &[TABLE_NAME_ATTRIBUTE])?;
     Some(table.strip_suffix(b"\0") == Some(TABLE.as_bytes()))
 }

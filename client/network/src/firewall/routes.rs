@@ -40,10 +40,13 @@ impl Routes {
             // A type such as `local` or `blackhole` may precede the destination.
             let Some(destination) = words.iter().find_map(|word| parse_destination(word)) else { continue };
             let interfaces = words.windows(2).filter(|pair| pair[0] == "dev").map(|pair| pair[1].to_owned());
+
             if words.contains(&INTERFACE) {
                 routes.has_own |= destination == range;
             } else if destination.prefix_len() < MIN_PREFIX {
-                routes.has_default |= parse_destination(words[0]).is_some() && !words.contains(&"table");
+                let is_unicast = parse_destination(words[0]).is_some();
+                let is_in_main_table = !words.contains(&"table");
+                routes.has_default |= is_unicast && is_in_main_table;
                 routes.uplinks.extend(interfaces);
             } else {
                 routes.conflict.get_or_insert_with(|| words.join(" "));
@@ -57,10 +60,12 @@ impl Routes {
         if self.has_own && self.conflict.is_none() {
             return Ok(());
         }
+
         remove().await?;
         if self.has_default || self.conflict.is_some() {
             return Ok(());
         }
+
         let script = format!(
             "link add {INTERFACE} type bridge\nlink set {INTERFACE} arp off up\n\
              address add {SOURCE}/32 dev {INTERFACE} scope link\nroute add {range} dev {INTERFACE}\n"

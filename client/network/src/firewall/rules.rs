@@ -41,23 +41,30 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
     let task = format!("{LEASED} {} {}", hash_expression(PARENT_LEVEL), set(&host.parents));
     let container = from_container(&routing.uplinks);
     let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = host.name_servers.iter().partition(|server| server.is_ipv4());
+
     let mut rules = Vec::new();
     let mut add = |chain: &str, rule: String| rules.push(format!("add rule inet {TABLE} {chain} {rule}\n"));
 
+    // Queries of containers. Without a lease, the last rule sends them to the fallback server.
     let to_name_server = format!("ip daddr {} {container}", set([NAME_SERVER, BARE_FIRST_NAME_SERVER]));
     add("prerouting_zone", format!("udp dport 53 {to_name_server} {LEASED} ct original zone set {ZONE}"));
     add("prerouting_nat", format!("{DNS} {to_name_server} {LEASED} redirect to :{dns}"));
     add("prerouting_nat", format!("{DNS} {to_name_server} dnat ip to {}", host.fallback_server));
+
+    // Queries of processes.
     if !v4.is_empty() {
         add("output_zone", format!("ip daddr {} udp dport 53 {task} ct original zone set {ZONE}", set(&v4)));
         add("output_nat", format!("ip daddr {} {DNS} {task} redirect to :{dns}", set(&v4)));
     }
+
     // While the process restarts, its port is closed. A resolver gives up after an ICMP error, but retries after a timeout.
     add("output_filter", format!("icmp type destination-unreachable ct original zone {ZONE} drop"));
     if !v4.is_empty() && !v6.is_empty() {
         // The resolver continues with an IPv4 server.
         add("output_filter", format!("ip6 daddr {} {DNS} {task} goto refuse", set(&v6)));
     }
+
+    // Connections to virtual addresses. Those that are not redirected are refused.
     if let Some(range) = routing.range {
         let live = "ip daddr @live meta l4proto tcp";
         add("prerouting_nat", format!("{live} {container} {LEASED} redirect to :{proxy}"));
@@ -65,6 +72,7 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
         add("output_filter", format!("ip daddr {range} goto refuse"));
         add("forward_filter", format!("ip daddr {range} {container} goto refuse"));
     }
+
     let not_redirected = "ct state new ct status & dnat == 0 iifname != \"lo\"";
     format!(
         "{replace}table inet {TABLE} {{
@@ -114,10 +122,13 @@ pub(super) fn renew_lease() -> String {
 }
 
 pub(super) fn change_live(old: &BTreeSet<Ipv4Addr>, new: &BTreeSet<Ipv4Addr>) -> String {
-    let changes = [("add", new - old), ("delete", old - new)].into_iter().filter(|(_, it)| !it.is_empty());
-    changes
-        .map(|(verb, addresses)| format!("{verb} element inet {TABLE} live {}\n", set(addresses)))
-        .collect()
+    let mut script = String::new();
+    for (verb, addresses) in [("add", new - old), ("delete", old - new)] {
+        if !addresses.is_empty() {
+            script.push_str(&format!("{verb} element inet {TABLE} live {}\n", set(addresses)));
+        }
+    }
+    script
 }
 
 fn lease_elements() -> String {
@@ -137,5 +148,6 @@ fn from_container(uplinks: &BTreeSet<String>) -> String {
 }
 
 fn set(elements: impl IntoIterator<Item = impl Display>) -> String {
-    format!("{{ {} }}", elements.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", "))
+    let elements: Vec<String> = elements.into_iter().map(|element| element.to_string()).collect();
+    format!("{{ {} }}", elements.join(", "))
 }

@@ -50,31 +50,61 @@ pub struct Link {
 struct Status {
     /// The time of the last announcement, or else of the link's creation.
     heard_at: Instant,
-    /// The address at which the node answered, and the token that resets the connections to it. `None` while it is dead.
-    alive: Option<(SocketAddr, CancellationToken)>,
+    /// `None` while the node is dead.
+    alive: Option<Alive>,
     /// The last error since the last announcement.
     error: Option<String>,
     probe_error: Option<String>,
-    /// When the node last died, and whether that was within [`FLAP_WINDOW`] after the death before.
-    died: Option<(Instant, bool)>,
+    last_death: Option<Death>,
+}
+
+#[derive(Clone, Debug)]
+struct Alive {
+    /// The address at which the node answered.
+    address: SocketAddr,
+    /// Resets the connections to the node.
+    reset: CancellationToken,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Death {
+    at: Instant,
+    /// Whether the death before was at most [`FLAP_WINDOW`] earlier.
+    is_repeated: bool,
 }
 
 impl Status {
     fn record_death(&mut self) {
-        let is_repeated = self.died.is_some_and(|(at, _)| at.elapsed() < FLAP_WINDOW);
-        self.died = Some((Instant::now(), is_repeated));
+        let is_repeated = self.last_death.is_some_and(|death| death.at.elapsed() < FLAP_WINDOW);
+        self.last_death = Some(Death { at: Instant::now(), is_repeated });
+    }
+
+    /// Returns whether the node was dead before.
+    fn record_announcement(&mut self, address: SocketAddr) -> bool {
+        let was_dead = self.alive.is_none();
+        // The open connections hold the token, so it must outlast a reconnect.
+        let reset = self.alive.take().map(|alive| alive.reset).unwrap_or_default();
+        self.alive = Some(Alive { address, reset });
+        self.heard_at = Instant::now();
+        self.error = None;
+        was_dead
     }
 
     fn is_flapping(&self) -> bool {
-        self.died.is_some_and(|(at, is_repeated)| is_repeated && at.elapsed() < FLAP_WINDOW)
+        self.last_death.is_some_and(|death| death.is_repeated && death.at.elapsed() < FLAP_WINDOW)
     }
 }
 
 impl Link {
     pub(super) fn new(node: NodeId, key: Option<[u8; 32]>) -> Self {
         let key = key.map(OnceLock::from).unwrap_or_default();
-        let status =
-            Status { heard_at: Instant::now(), alive: None, error: None, probe_error: None, died: None };
+        let status = Status {
+            heard_at: Instant::now(),
+            alive: None,
+            error: None,
+            probe_error: None,
+            last_death: None,
+        };
         Self { node, key, status: Mutex::new(status), handshakes: Semaphore::new(MAX_HANDSHAKES) }
     }
 
@@ -83,7 +113,8 @@ impl Link {
     /// # Errors
     /// Fails if the node is dead or dies meanwhile, or like [`tunnel::open`].
     pub async fn open(&self, tls: &PeerTls) -> io::Result<(Box<Stream>, CancellationToken)> {
-        let (address, reset) = self.status.lock().alive.clone().ok_or(io::ErrorKind::HostUnreachable)?;
+        let Alive { address, reset } =
+            self.status.lock().alive.clone().ok_or(io::ErrorKind::HostUnreachable)?;
         let open = async {
             let _permit = self.handshakes.acquire().await;
             self.dial(tls, address).await
@@ -96,20 +127,22 @@ impl Link {
         tunnel::open(tls, self.node, self.key.get().copied(), address).await
     }
 
-    /// Returns whether the link still leads to the node of this entry.
+    /// Returns whether the link still leads to the node of this entry. A link without a key adopts the entry's.
     pub(super) fn matches(&self, entry: &NodeEntry) -> bool {
         entry.key.is_none_or(|key| *self.key.get_or_init(|| key) == key)
     }
 
     fn address(&self) -> Option<SocketAddr> {
-        self.status.lock().alive.as_ref().map(|(address, _)| *address)
+        self.status.lock().alive.as_ref().map(|alive| alive.address)
     }
 
+    /// Returns whether the node's copies should be tried last.
     pub(super) fn is_late(&self) -> bool {
         let status = self.status.lock();
         status.heard_at.elapsed() > LATE_AFTER || status.probe_error.is_some() || status.is_flapping()
     }
 
+    /// Returns whether the node has answered, or an attempt to reach it has failed.
     pub(super) fn has_result(&self) -> bool {
         let status = self.status.lock();
         status.alive.is_some() || status.error.is_some()
@@ -117,19 +150,23 @@ impl Link {
 
     /// Resets the connections to the node. Returns whether it was alive.
     pub(super) fn close(&self) -> bool {
-        self.status.lock().alive.take().inspect(|(_, reset)| reset.cancel()).is_some()
+        self.status.lock().alive.take().inspect(|alive| alive.reset.cancel()).is_some()
     }
 
-    /// Returns the name and the message of the problem if the node is dead or accepts no new connections. A node without a tunnel is no problem of
-    /// this node: it reports the reason itself, and the reason may be a deliberate setting.
+    /// Returns the name and the message of the problem if the node is dead or accepts no new connections. A node
+    /// without a tunnel is no problem of this node: it reports the reason itself, which may be a deliberate setting.
     pub(super) fn problem(&self, entry: &NodeEntry) -> Option<(String, String)> {
-        let (status, NodeEntry { name, address, .. }) = (self.status.lock(), entry);
+        let NodeEntry { name, address, .. } = entry;
+        let status = self.status.lock();
         let port = entry.tunnel_port.filter(|port| *port != 0)?;
-        let error = match status.heard_at.elapsed() >= DEAD_AFTER {
-            _ if status.is_flapping() => FLAPPING_LINK,
-            true => status.error.as_deref().unwrap_or("timed out"),
-            false => status.probe_error.as_deref()?,
+        let error = if status.is_flapping() {
+            FLAPPING_LINK
+        } else if status.heard_at.elapsed() >= DEAD_AFTER {
+            status.error.as_deref().unwrap_or("timed out")
+        } else {
+            status.probe_error.as_deref()?
         };
+
         let message = format!(
             "cannot reach the services on node `{name}` at {address}: {error}; open TCP port {port} on `{name}` \
              for the other nodes"
@@ -140,43 +177,56 @@ impl Link {
 
 /// Keeps the link connected, and declares the node dead when it is silent.
 pub(super) async fn maintain(peers: Arc<Peers>, link: Arc<Link>) {
-    let reconnect = async {
-        let (mut backoff, mut is_logged) = (MIN_BACKOFF, false);
-        loop {
-            let before = link.status.lock().heard_at;
-            let Err(error) = subscribe(&peers, &link).await;
-            if link.status.lock().heard_at != before {
-                (backoff, is_logged) = (MIN_BACKOFF, false);
-            }
-            let error = pki::tls::with_explanation(error).to_string();
-            if backoff == MAX_BACKOFF && !std::mem::replace(&mut is_logged, true) {
-                tracing::warn!(node = %link.node, "cannot reach the services of a node: {error}");
-            }
-            link.status.lock().error = Some(error);
-            if !*peers.passes.borrow() {
-                peers.needs_pass.notify_one();
-            }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
-        }
-    };
-    let watch = async {
-        loop {
-            let left = DEAD_AFTER.checked_sub(link.status.lock().heard_at.elapsed());
-            if left.is_none() && link.close() {
-                tracing::warn!(node = %link.node, "node is unreachable; resetting the connections to it");
-                link.status.lock().record_death();
-                peers.set_ready(&link, None);
-            }
-            sleep(left.unwrap_or(DEAD_AFTER)).await;
-        }
-    };
     // After a pause of this process, the announcements that have arrived meanwhile must be read first.
     tokio::select! {
         biased;
-        () = reconnect => {}
-        () = watch => {}
+        () = keep_subscribed(&peers, &link) => {}
+        () = detect_death(&peers, &link) => {}
         () = probe(&link) => {}
+    }
+}
+
+/// Opens the link again after each failure. Logs once per outage, when the backoff has reached its maximum.
+async fn keep_subscribed(peers: &Peers, link: &Link) {
+    let mut backoff = MIN_BACKOFF;
+    let mut is_logged = false;
+    loop {
+        let heard_before = link.status.lock().heard_at;
+        let Err(error) = subscribe(peers, link).await;
+        let has_answered = link.status.lock().heard_at != heard_before;
+        if has_answered {
+            backoff = MIN_BACKOFF;
+            is_logged = false;
+        }
+
+        let error = pki::tls::with_explanation(error).to_string();
+        if backoff == MAX_BACKOFF && !is_logged {
+            is_logged = true;
+            tracing::warn!(node = %link.node, "cannot reach the services of a node: {error}");
+        }
+        link.status.lock().error = Some(error);
+
+        // An error also counts as the first result, for which `Peers::settled` may be waiting.
+        let is_settled = *peers.passes.borrow();
+        if !is_settled {
+            peers.needs_pass.notify_one();
+        }
+
+        sleep(backoff).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
+    }
+}
+
+/// Resets the connections to the node whenever it has been silent for [`DEAD_AFTER`].
+async fn detect_death(peers: &Peers, link: &Link) {
+    loop {
+        let time_left = DEAD_AFTER.checked_sub(link.status.lock().heard_at.elapsed());
+        if time_left.is_none() && link.close() {
+            tracing::warn!(node = %link.node, "node is unreachable; resetting the connections to it");
+            link.status.lock().record_death();
+            peers.set_ready(link, None);
+        }
+        sleep(time_left.unwrap_or(DEAD_AFTER)).await;
     }
 }
 
@@ -185,6 +235,7 @@ async fn probe(link: &Link) {
     loop {
         let has_failed = link.status.lock().probe_error.is_some();
         sleep(if has_failed { HEARTBEAT } else { PROBE_INTERVAL }).await;
+
         let error = match link.address() {
             Some(address) => tunnel::dial(address).await.err(),
             None => None,
@@ -196,16 +247,19 @@ async fn probe(link: &Link) {
 /// Connects to the first address of the node that answers.
 async fn connect(peers: &Peers, link: &Link) -> io::Result<Box<Stream>> {
     let tls = peers.tls.as_ref().ok_or_else(|| io::Error::other("the cluster does not use TLS"))?;
+
     // The reconnect after an upgrade must not depend on a name server.
     if let Some(address) = link.address()
         && let Ok(stream) = within(LATE_AFTER, link.dial(tls, address)).await
     {
         return Ok(stream);
     }
+
     let entry = peers.tables.catalog.borrow().nodes().get(&link.node).cloned();
     let Some(NodeEntry { address, tunnel_port: Some(port @ 1..), .. }) = entry else {
         return Err(io::Error::other("service names are turned off or unavailable on that node"));
     };
+
     let mut result = Err(io::Error::other("the host name has no address"));
     for address in tokio::net::lookup_host((address.trim_matches(['[', ']']), port)).await? {
         result = link.dial(tls, address).await;
@@ -221,7 +275,10 @@ async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infal
     let mut stream = Box::pin(connect(peers, link)).await?;
     within(SETUP_TIMEOUT, tunnel::request(&mut stream, &Request::Link)).await?.map_err(io::Error::other)?;
     let address = stream.tcp().peer_addr()?;
-    let (mut ready, mut is_changed) = (BTreeSet::new(), true);
+
+    let mut ready = BTreeSet::new();
+    // The first announcement replaces the set from the previous connection, even if it is empty.
+    let mut is_changed = true;
     loop {
         let announcement: Announcement = within(DEAD_AFTER, tunnel::read(&mut stream)).await?;
         announcement.apply(&mut ready)?;
@@ -229,16 +286,14 @@ async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infal
         if announcement.has_more {
             continue;
         }
-        {
-            let mut status = link.status.lock();
-            is_changed |= status.alive.is_none();
-            let reset = status.alive.take().map(|(_, reset)| reset).unwrap_or_default();
-            (status.heard_at, status.alive, status.error) = (Instant::now(), Some((address, reset)), None);
-        }
-        if std::mem::take(&mut is_changed) {
+
+        let was_dead = link.status.lock().record_announcement(address);
+        if is_changed || was_dead {
+            is_changed = false;
             peers.set_ready(link, Some(ready.clone()));
             sleep(CHANGE_INTERVAL).await;
         }
+
         let acknowledge = async {
             stream.write_u8(0).await?;
             stream.flush().await
@@ -250,7 +305,8 @@ async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infal
 impl Peers {
     /// Serves a link that `peer` has opened, until the link fails. Resets the node's connections if it falls silent.
     pub async fn announce(&self, peer: PeerId, stream: &mut Stream) {
-        let (mut ready, mut sent) = (self.ready.subscribe(), Arc::default());
+        let mut ready = self.ready.subscribe();
+        let mut sent = Arc::default();
         loop {
             let now = ready.borrow_and_update().clone();
             let exchange = async {
@@ -261,15 +317,19 @@ impl Peers {
             };
             match timeout(DEAD_AFTER, exchange).await {
                 Ok(Ok(_)) if self.admit(peer).is_some() => sent = now,
+                // The link was closed, or the node has left the catalog.
                 Ok(_) => return,
+                // The node is silent.
                 Err(_) => break,
             }
+            // After a timeout, the next announcement is a heartbeat.
             timeout(HEARTBEAT, ready.changed()).await.ok();
         }
+
         // Another link of the node may still work, for example after its reboot.
         let mut state = self.state.lock();
-        if let Some(caller) =
-            state.callers.get(&peer).filter(|caller| caller.heard_at.elapsed() >= DEAD_AFTER)
+        if let Some(caller) = state.callers.get(&peer)
+            && caller.heard_at.elapsed() >= DEAD_AFTER
         {
             caller.reset.cancel();
             state.callers.remove(&peer);

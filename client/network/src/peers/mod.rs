@@ -31,6 +31,9 @@ const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait of [`Peers::settled`].
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The references to a link without open connections: one in its [`LinkTask`], and one in the task itself.
+const IDLE_LINK_REFERENCES: usize = 2;
+
 #[derive(Debug)]
 pub struct Peers {
     tables: Arc<Tables>,
@@ -61,6 +64,57 @@ struct Expiry {
     remove_at: Instant,
 }
 
+impl State {
+    /// Sets the time at which each address without a candidate stops being live. `lost` are the new ones.
+    fn schedule_removals(&mut self, catalog: &Catalog, lost: BTreeSet<Ipv4Addr>, now: Instant) {
+        let soon = now + REMOVAL_DELAY;
+        for address in lost {
+            self.expiring.insert(address, Expiry { lost_at: now, remove_at: soon });
+        }
+
+        for (address, expiry) in &mut self.expiring {
+            expiry.remove_at = if self.routes.expects_copy(catalog, *address) {
+                expiry.lost_at + HOLD_TIMEOUT
+            } else {
+                soon.min(expiry.remove_at)
+            };
+        }
+    }
+
+    /// Adds the addresses that have a candidate, and removes the expired ones. Returns whether `live` has changed.
+    fn update_live(
+        &mut self,
+        live: &mut BTreeSet<Ipv4Addr>,
+        with_candidate: BTreeSet<Ipv4Addr>,
+        now: Instant,
+    ) -> bool {
+        let mut is_changed = false;
+        for address in with_candidate {
+            self.expiring.remove(&address);
+            is_changed |= live.insert(address);
+        }
+
+        self.expiring.retain(|address, expiry| {
+            let is_expired = expiry.remove_at <= now;
+            if is_expired {
+                is_changed |= live.remove(address);
+            }
+            !is_expired
+        });
+        is_changed
+    }
+
+    /// Resets the connections from the nodes that have left the catalog.
+    fn reset_removed_callers(&mut self, catalog: &Catalog) {
+        for (peer, caller) in &self.callers {
+            if entry_of(catalog, *peer).is_none() {
+                caller.reset.cancel();
+            }
+        }
+        self.callers.retain(|_, caller| !caller.reset.is_cancelled());
+    }
+}
+
 /// The order in which a connection tries the copies.
 #[derive(Debug, Default)]
 pub struct Order {
@@ -77,6 +131,23 @@ struct LinkTask {
     /// The name of the problem that has been raised for the link.
     problem: Option<String>,
     _task: AbortOnDropHandle<()>,
+}
+
+impl LinkTask {
+    /// Raises a problem, given as its name and message. Clears the previous one unless it has the same name.
+    fn replace_problem(&mut self, tables: &Tables, problem: Option<(String, String)>) {
+        let name = problem.as_ref().map(|(name, _)| name.clone());
+        if let Some(before) = &self.problem
+            && Some(before) != name.as_ref()
+        {
+            tables.set_problem(before, None);
+        }
+
+        self.problem = name;
+        if let Some((name, message)) = problem {
+            tables.set_problem(&name, Some(message));
+        }
+    }
 }
 
 /// A node that has connected to this node.
@@ -103,14 +174,15 @@ impl Peers {
 
     /// Maintains the links and the live addresses until the future is dropped.
     pub async fn run(self: &Arc<Self>) -> ! {
-        let (mut allocs, mut groups) =
-            (self.tables.allocs.subscribe(), self.tables.changed_groups.subscribe());
+        let mut allocs = self.tables.allocs.subscribe();
+        let mut groups = self.tables.changed_groups.subscribe();
         let _links = CloseLinks(self);
-        self.read_allocs();
+
+        self.update_own_ready();
         loop {
             let next = self.pass();
             tokio::select! {
-                _ = allocs.changed() => self.read_allocs(),
+                _ = allocs.changed() => self.update_own_ready(),
                 _ = groups.changed() => {}
                 () = self.needs_pass.notified() => {}
                 () = sleep_until(next) => {}
@@ -129,10 +201,12 @@ impl Peers {
             }
             passes.wait_for(|is_settled| *is_settled).await.ok();
         };
+        // A node that does not answer must not delay the callers any longer.
         timeout(SETTLE_TIMEOUT, wait).await.ok();
     }
 
-    fn read_allocs(&self) {
+    /// Copies the ready allocations of this node to the routes, and announces them to the other nodes.
+    fn update_own_ready(&self) {
         let ready = self.tables.ready_allocs();
         self.state.lock().routes.set_ready(self.tables.node, Some(ready.clone()));
         self.ready.send_if_modified(|before| {
@@ -147,43 +221,25 @@ impl Peers {
         let mut changed = BTreeSet::new();
         self.tables.changed_groups.send_if_modified(|groups| {
             changed = std::mem::take(groups);
+            // A notification would only cause another pass.
             false
         });
         let has_allocs = !self.tables.allocs.borrow().is_empty();
-        let (mut state, now) = (self.state.lock(), Instant::now());
+
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let catalog = self.tables.catalog.borrow();
+
         let changes = state.routes.refresh(&catalog, changed);
-        let State { routes, expiring, .. } = &mut *state;
-        let soon = now + REMOVAL_DELAY;
-        expiring.extend(
-            changes.lost.into_iter().map(|address| (address, Expiry { lost_at: now, remove_at: soon })),
-        );
-        for (address, Expiry { lost_at, remove_at }) in expiring {
-            *remove_at = if routes.expects_copy(&catalog, *address) {
-                *lost_at + HOLD_TIMEOUT
-            } else {
-                soon.min(*remove_at)
-            };
-        }
-        self.live.send_if_modified(|live| {
-            let mut is_changed = false;
-            for address in changes.live {
-                state.expiring.remove(&address);
-                is_changed |= live.insert(address);
-            }
-            state.expiring.retain(|address, Expiry { remove_at: at, .. }| {
-                is_changed |= *at <= now && live.remove(address);
-                *at > now
-            });
-            is_changed
-        });
-        for (_, caller) in state.callers.iter().filter(|(peer, _)| entry_of(&catalog, **peer).is_none()) {
-            caller.reset.cancel();
-        }
-        state.callers.retain(|_, caller| !caller.reset.is_cancelled());
-        self.update_links(&mut state, &catalog, has_allocs || catalog.ingress().is_some());
+        state.schedule_removals(&catalog, changes.lost, now);
+        self.live.send_if_modified(|live| state.update_live(live, changes.live, now));
+
+        state.reset_removed_callers(&catalog);
+        let has_callers = has_allocs || catalog.ingress().is_some();
+        self.update_links(&mut state, &catalog, has_callers);
         self.passes.send_replace(state.links.values().all(|task| task.link.has_result()));
         self.report_lost_copies(&state, &catalog);
+
         state.expiring.values().map(|expiry| expiry.remove_at).fold(now + PASS_INTERVAL, Instant::min)
     }
 
@@ -209,18 +265,13 @@ impl Peers {
     fn update_links(self: &Arc<Self>, state: &mut State, catalog: &Catalog, has_callers: bool) {
         let is_peer = |node: &NodeId| *node != self.tables.node && catalog.nodes().contains_key(node);
         let wanted: BTreeSet<_> = state.routes.hosts().filter(|node| has_callers && is_peer(node)).collect();
+
         state.links.retain(|node, task| {
-            let is_used = wanted.contains(node) || Arc::strong_count(&task.link) > 2;
+            let is_used = wanted.contains(node) || Arc::strong_count(&task.link) > IDLE_LINK_REFERENCES;
             let entry = catalog.nodes().get(node).filter(|entry| is_used && task.link.matches(entry));
             let problem = entry.filter(|entry| entry.is_up).and_then(|entry| task.link.problem(entry));
-            let name = problem.as_ref().map(|(name, _)| name.clone());
-            if let Some(before) = task.problem.take().filter(|before| Some(before) != name.as_ref()) {
-                self.tables.set_problem(&before, None);
-            }
-            task.problem = name;
-            if let Some((name, message)) = problem {
-                self.tables.set_problem(&name, Some(message));
-            }
+            task.replace_problem(&self.tables, problem);
+
             if entry.is_none() {
                 task.link.close();
                 state.routes.set_ready(*node, None);
@@ -228,6 +279,7 @@ impl Peers {
             }
             entry.is_some()
         });
+
         for node in wanted {
             state.links.entry(node).or_insert_with(|| {
                 let link = Arc::new(Link::new(node, catalog.nodes().get(&node).and_then(|entry| entry.key)));
@@ -267,19 +319,23 @@ impl Peers {
         let link = |node| state.links.get(&node).map(|task| &task.link);
         let mut candidates = state.routes.candidates(&self.tables.catalog.borrow(), target);
         if let Some(ejected) = &order.ejected {
-            candidates.iter_mut().for_each(|it| it.rank = ejected.contains(&it.alloc).into());
+            for candidate in &mut candidates {
+                candidate.rank = usize::from(ejected.contains(&candidate.alloc));
+            }
         }
-        let chosen = balance::choose(&candidates, tried, order.turn, |node| {
-            link(node).is_some_and(|it| it.is_late())
-        })?;
+
+        let is_late = |node| link(node).is_some_and(|link| link.is_late());
+        let chosen = balance::choose(&candidates, tried, order.turn, is_late)?;
         Some((chosen, link(chosen.node).cloned()))
     }
 
     /// Records a sign of life from a node that has connected to this node. Returns the node's name and a token that is
     /// canceled when its connections must be reset, or `None` if the node is not in the catalog.
     pub fn admit(&self, peer: PeerId) -> Option<(String, CancellationToken)> {
-        let (mut state, heard_at) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let heard_at = Instant::now();
         let name = entry_of(&self.tables.catalog.borrow(), peer)?.name.clone();
+
         let caller =
             state.callers.entry(peer).or_insert_with(|| Caller { heard_at, reset: CancellationToken::new() });
         caller.heard_at = heard_at;

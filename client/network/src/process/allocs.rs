@@ -46,6 +46,7 @@ impl Allocs {
                 Err(error) => tracing::warn!(alloc = %id, pid, %error, "cannot watch the process of a task"),
             }
         }
+
         self.publish(id, &description);
         state.descriptions.insert(id, description);
     }
@@ -65,7 +66,9 @@ impl Allocs {
     }
 
     async fn remove_at_exit(self: Arc<Self>, pid: u32, process: pipe::Receiver) {
+        // An error means that the runtime is shutting down.
         process.readable().await.ok();
+
         let mut state = self.state.lock();
         state.watched_pids.remove(&pid);
         for (id, description) in &mut state.descriptions {

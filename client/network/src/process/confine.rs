@@ -26,25 +26,39 @@ const INGRESS_UID: u32 = proto::model::JOB_UIDS.start - 1;
 /// An unprivileged container has only the low UIDs.
 const NOBODY: u32 = 65_534;
 
+/// A flood of clients must end the ingress process rather than a database.
+const INGRESS_OOM_SCORE: &str = "0";
+/// All connections to service names on the node end with the network process.
+const NETWORK_OOM_SCORE: &str = "-900";
+
 /// Call this before any thread exists, because capabilities belong to a thread.
 pub(super) fn enter(is_ingress: bool) -> io::Result<()> {
     rustix::process::setsid()?;
     thread::set_name(if is_ingress { c"minijob ingress" } else { c"minijob network" })?;
-    if let Some(cgroup) =
-        cgroups::root().filter(|_| unistd::geteuid().is_root()).map(|root| root.join(CGROUP))
-        && let Err(error) = fs::create_dir_all(&cgroup).and_then(|()| join(&cgroup))
-    {
-        tracing::warn!(%error, "cannot leave the agent's cgroup, so stopping its unit may end this process");
-    }
+    leave_agent_cgroup();
+
     // In a container, root may be unable to raise these two limits.
-    // A flood of clients must end the ingress process rather than a database.
-    fs::write("/proc/self/oom_score_adj", if is_ingress { "0" } else { "-900" }).ok();
+    let oom_score = if is_ingress { INGRESS_OOM_SCORE } else { NETWORK_OOM_SCORE };
+    fs::write("/proc/self/oom_score_adj", oom_score).ok();
     let inherited = getrlimit(Resource::Nofile).maximum;
     let set_files = |limit| setrlimit(Resource::Nofile, Rlimit { current: limit, maximum: limit });
     set_files(inherited.max(Some(OPEN_FILES))).or_else(|_| set_files(inherited)).ok();
+
     // Otherwise a program that root executes would get all capabilities again.
     thread::set_no_new_privs(true)?;
     if is_ingress { Ok(()) } else { drop_capabilities() }
+}
+
+fn leave_agent_cgroup() {
+    let Some(root) = cgroups::root() else { return };
+    if !unistd::geteuid().is_root() {
+        return;
+    }
+
+    let cgroup = root.join(CGROUP);
+    if let Err(error) = fs::create_dir_all(&cgroup).and_then(|()| join(&cgroup)) {
+        tracing::warn!(%error, "cannot leave the agent's cgroup, so stopping its unit may end this process");
+    }
 }
 
 /// Gives up root and all capabilities, in all threads.
@@ -52,6 +66,7 @@ pub(super) fn drop_root() -> io::Result<()> {
     if !unistd::geteuid().is_root() {
         return Ok(());
     }
+
     let become_user = |id: u32| unistd::setgid(id.into()).and_then(|()| unistd::setuid(id.into()));
     unistd::setgroups(&[])?;
     become_user(INGRESS_UID).or_else(|_| become_user(NOBODY))?;
@@ -66,6 +81,7 @@ pub(super) fn leave() {
 }
 
 fn join(cgroup: &Path) -> io::Result<()> {
+    // The PID 0 means the writing process.
     fs::write(cgroup.join("cgroup.procs"), "0")
 }
 

@@ -70,9 +70,11 @@ struct Process {
 /// If the process cannot continue. The reason why it cannot start goes to standard output instead.
 pub fn main(settings: Settings) -> io::Result<()> {
     confine::enter(settings.ingress.is_some())?;
+
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get().min(MAX_THREADS));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     let outcome = runtime.block_on(run(settings));
+
     confine::leave();
     runtime.shutdown_background();
     outcome
@@ -80,6 +82,7 @@ pub fn main(settings: Settings) -> io::Result<()> {
 
 /// Removes the firewall rules of a process that was killed, unless another process provides names on this host.
 pub async fn remove_unused_rules() {
+    // Holding the port keeps another process from installing rules meanwhile.
     if let Ok(_port) = dns::bind() {
         remove_rules().await;
     }
@@ -97,15 +100,19 @@ async fn run(settings: Settings) -> io::Result<()> {
         Ok(acquired) => acquired,
         Err(failure) => return report_start(&failure).await,
     };
+
     // The name is relative, because the path may be too long for a socket address.
+    // A file with this name exists only if a killed process had the same PID.
     std::fs::remove_file(&name).ok();
     let listener = UnixListener::bind(&name)?;
     let path = settings.directory().join(&name);
     let file = rustix::fs::open(&name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+
     let process = Arc::new(Process::new(settings, sockets.descriptors()?));
     // The agent can attach until the very end, so that it can wait for the exit.
     tokio::spawn(process.clone().accept(listener));
     report_start(&Started::Listening).await?;
+
     let outcome = tokio::select! {
         outcome = process.serve(sockets, predecessors) => outcome,
         reason = process.wait_until_unneeded(path, file) => {
@@ -113,11 +120,14 @@ async fn run(settings: Settings) -> io::Result<()> {
             Ok(())
         }
     };
+
     // The process still has the ports, so no other one can have installed rules.
-    if outcome.is_ok() && process.in_charge.is_cancelled() && !process.retired.is_cancelled() {
+    let owns_rules = process.in_charge.is_cancelled() && !process.retired.is_cancelled();
+    if outcome.is_ok() && owns_rules {
         remove_rules().await;
     }
     process.sockets.send_replace(None);
+    // The file is already gone if its deletion was the reason for the exit.
     std::fs::remove_file(name).ok();
     outcome
 }
@@ -136,18 +146,23 @@ async fn acquire_sockets(
     if settings.ingress.is_none() {
         firewall::check().await.map_err(Started::Failed)?;
     }
-    let (mut inherited, mut predecessors) = (Vec::new(), Vec::new());
+
+    let mut inherited = Vec::new();
+    let mut predecessors = Vec::new();
     // An interrupted upgrade leaves more than one predecessor.
     for path in control::sockets(Path::new(".")).into_iter().filter(|path| !path.ends_with(own_name)) {
         let inherit = async {
             let mut stream = UnixStream::connect(path).await?;
-            io::Result::Ok((sockets::inherit(&mut stream).await?, stream))
+            let descriptors = sockets::inherit(&mut stream).await?;
+            io::Result::Ok((descriptors, stream))
         };
+        // A process that has exited, has retired or hangs is no predecessor.
         if let Ok(Ok((sockets, stream))) = timeout(PEER_TIMEOUT, inherit).await {
             inherited = sockets;
             predecessors.push(stream);
         }
     }
+
     let deadline = Instant::now() + BIND_TIMEOUT;
     loop {
         match Sockets::complete(std::mem::take(&mut inherited), settings) {
@@ -161,7 +176,6 @@ impl Process {
     fn new(settings: Settings, sockets: Arc<[OwnedFd]>) -> Self {
         let tables = Arc::new(Tables::new(settings.node));
         let credentials = (settings.port != 0).then(|| Credentials::for_client(Trust::empty()));
-        let (agents, synced, in_charge, retired, quit) = Default::default();
         Self {
             allocs: Allocs::new(tables.clone()),
             proxy: Proxy::new(tables.clone(), credentials.clone()),
@@ -169,11 +183,11 @@ impl Process {
             settings,
             tables,
             credentials,
-            agents,
-            synced,
-            in_charge,
-            retired,
-            quit,
+            agents: watch::Sender::new(0),
+            synced: CancellationToken::new(),
+            in_charge: CancellationToken::new(),
+            retired: CancellationToken::new(),
+            quit: CancellationToken::new(),
         }
     }
 
@@ -192,23 +206,28 @@ impl Process {
         if self.retired.run_until_cancelled(self.synced.cancelled()).await.is_none() {
             return Ok(());
         }
+
         match sockets {
             Sockets::Names { dns, proxy, tunnel } => self.serve_names(dns, proxy, tunnel, predecessors).await,
             Sockets::Ingress { http, https } => {
                 let resources = ingress::Resources { http, https, access_log: ingress::AccessLog::open()? };
                 confine::drop_root()?;
-                let (tables, proxy, credentials) =
-                    (self.tables.clone(), self.proxy.clone(), self.credentials.clone());
-                let serving =
-                    tokio::spawn(ingress::serve(tables, proxy, credentials, resources, self.retired.clone()));
-                self.retire(predecessors).await;
+
+                let serving = tokio::spawn(ingress::serve(
+                    self.tables.clone(),
+                    self.proxy.clone(),
+                    self.credentials.clone(),
+                    resources,
+                    self.retired.clone(),
+                ));
+                self.retire_predecessors(predecessors).await;
                 serving.await?
             }
         }
     }
 
     /// Retires the predecessors as soon as this process knows the ready copies.
-    async fn retire(&self, predecessors: Vec<UnixStream>) {
+    async fn retire_predecessors(&self, predecessors: Vec<UnixStream>) {
         if !predecessors.is_empty() {
             self.proxy.settled().await;
         }
@@ -225,12 +244,15 @@ impl Process {
         tunnel: Option<std::net::TcpListener>,
         predecessors: Vec<UnixStream>,
     ) -> io::Result<()> {
-        let (proxy, tunnel) = (TcpListener::from_std(proxy)?, tunnel.map(TcpListener::from_std).transpose()?);
-        let (connections, stop_accepting) = (self.proxy.clone(), self.retired.clone());
+        let redirected = TcpListener::from_std(proxy)?;
+        let tunnel = tunnel.map(TcpListener::from_std).transpose()?;
+        let proxy = self.proxy.clone();
+        let stop_accepting = self.retired.clone();
         // A worker thread accepts, which saves a switch between threads for each connection.
-        let connections = tokio::spawn(async move { connections.serve(proxy, tunnel, stop_accepting).await });
+        let connections = tokio::spawn(async move { proxy.serve(redirected, tunnel, stop_accepting).await });
+
         let take_over = async {
-            self.retire(predecessors).await;
+            self.retire_predecessors(predecessors).await;
             self.in_charge.cancel();
             let ports = firewall::Ports { proxy: PROXY_PORT, dns: dns::PORT };
             firewall::run(self.tables.clone(), ports, self.proxy.live()).await;
@@ -238,36 +260,53 @@ impl Process {
         };
         let names = async { tokio::try_join!(dns::serve(self.tables.clone(), dns), take_over) };
         self.retired.run_until_cancelled(names).await.transpose()?;
-        Ok(tokio::join!(connections, sleep(LINGER)).0?)
+
+        let (served, ()) = tokio::join!(connections, sleep(LINGER));
+        Ok(served?)
     }
 
     /// Waits until the firewall redirects the queries of tasks, and their connections to the known copies.
-    async fn serving(&self) {
+    async fn wait_until_serving(&self) {
         self.proxy.settled().await;
-        let (live, mut installed) = (self.proxy.live(), self.tables.installed.subscribe());
-        installed.wait_for(|it| it.as_ref().is_some_and(|it| it.is_superset(&live.borrow()))).await.ok();
+
+        let live = self.proxy.live();
+        let mut installed = self.tables.installed.subscribe();
+        // The wait cannot fail, because the tables hold the sender.
+        installed
+            .wait_for(|rules| rules.as_ref().is_some_and(|addresses| addresses.is_superset(&live.borrow())))
+            .await
+            .ok();
     }
 
-    /// Returns the reason why the process must exit.
+    /// Returns the reason why the process must exit. Also limits the size of the log meanwhile.
     async fn wait_until_unneeded(&self, socket: PathBuf, file: OwnedFd) -> &'static str {
         let mut agents = self.agents.subscribe();
+        // If no agent attaches in time, the loop ends the process.
         timeout(PEER_TIMEOUT, agents.wait_for(|count| *count > 0)).await.ok();
+
         while !self.quit.is_cancelled() {
             // An ingress process may not look at the path.
             let is_unlinked = rustix::fs::fstat(&file).is_ok_and(|status| status.st_nlink == 0);
             if is_unlinked || socket.try_exists().is_ok_and(|exists| !exists) {
                 return "its control socket was deleted";
             }
+
             let has_work = self.synced.is_cancelled()
                 && (self.settings.ingress.is_some() || self.allocs.has_running_tasks());
             if *agents.borrow_and_update() == 0 && !has_work {
                 return "the node has neither an agent nor tasks";
             }
-            if rustix::fs::fstat(io::stderr()).is_ok_and(|log| log.st_size > MAX_LOG_BYTES) {
-                rustix::fs::ftruncate(io::stderr(), 0).ok();
-            }
+
+            truncate_large_log();
             self.quit.run_until_cancelled(timeout(CHECK_INTERVAL, agents.changed())).await;
         }
         "the agent has requested it"
+    }
+}
+
+fn truncate_large_log() {
+    if rustix::fs::fstat(io::stderr()).is_ok_and(|log| log.st_size > MAX_LOG_BYTES) {
+        // After a failure, the next check tries again.
+        rustix::fs::ftruncate(io::stderr(), 0).ok();
     }
 }

@@ -31,6 +31,7 @@ impl Process {
             Request::ShareSockets => {
                 let descriptors = self.sockets.borrow().clone();
                 sockets::share(descriptors.ok_or(io::ErrorKind::NotFound)?, &stream).await?;
+
                 if control::receive::<Request>(&mut stream).await? == Request::Retire {
                     tracing::info!("a new process has taken over; exiting after the last connection");
                     self.sockets.send_replace(None);
@@ -47,8 +48,10 @@ impl Process {
         let (answers, mut done) = mpsc::channel(ANSWER_QUEUE);
         let report = async {
             let ready = self.tables.ready_allocs();
-            let (settings, mut is_retired) = (self.settings.clone(), self.retired.is_cancelled());
+            let settings = self.settings.clone();
+            let mut is_retired = self.retired.is_cancelled();
             control::send(&mut writer, &Event::Attached { settings, is_retired, ready }).await?;
+
             let mut problems = self.tables.problems.subscribe();
             problems.mark_changed();
             loop {
@@ -84,9 +87,11 @@ impl Process {
                 Request::Synced => self.synced.cancel(),
                 Request::Quit => self.quit.cancel(),
                 Request::Wait(number, condition) => {
-                    let (process, answers) = (self.clone(), answers.clone());
+                    let process = self.clone();
+                    let answers = answers.clone();
                     tokio::spawn(async move {
                         process.wait_for(condition).await;
+                        // An error means that the agent has disconnected.
                         answers.send(number).await.ok();
                     });
                 }
@@ -97,12 +102,13 @@ impl Process {
         }
     }
 
+    /// Returns when the condition holds or its time limit has passed. The agent gets the same answer in both cases.
     async fn wait_for(&self, condition: Condition) {
         match condition {
             Condition::Received => {}
             Condition::Serving(_) if self.settings.ingress.is_some() => {}
             Condition::Serving(limit) => {
-                drop(timeout(limit, self.retired.run_until_cancelled(self.serving())).await)
+                drop(timeout(limit, self.retired.run_until_cancelled(self.wait_until_serving())).await)
             }
             Condition::Drained(alloc, limit) => drop(timeout(limit, self.proxy.drain(alloc)).await),
         }
@@ -115,6 +121,7 @@ impl Process {
             credentials.set_identity(&Identity::from_pem(identity).map_err(io::Error::other)?);
             Ok(())
         });
+
         let message =
             |error| format!("cannot load the certificate for service names: {error}; restart the agent");
         self.tables.set_problem("certificate for service names", loaded.err().map(message));

@@ -22,6 +22,7 @@ pub(super) const PROXY_PORT: u16 = 4654;
 /// The kernel lowers this to `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
 
+/// DNS over UDP and TCP, the proxy, and the tunnel.
 const MAX_SOCKETS: usize = 4;
 
 /// `tunnel` is `None` in a cluster without TLS.
@@ -40,17 +41,20 @@ impl Sockets {
             let https = https.map(|address| listener(inherited.next(), address)).transpose()?;
             return Ok(Self::Ingress { http, https });
         }
+
         let dns = match inherited.next().zip(inherited.next()) {
             Some((udp, tcp)) => dns::Sockets { udp: udp.into(), tcp: tcp.into() },
             None => dns::bind().map_err(|error| Started::Failed(error.to_string()))?,
         };
         let proxy = listener(inherited.next(), (Ipv4Addr::UNSPECIFIED, PROXY_PORT).into())?;
-        let tunnel = (settings.port != 0)
-            .then(|| listener(inherited.next(), (Ipv6Addr::UNSPECIFIED, settings.port).into()));
-        Ok(Self::Names { dns, proxy, tunnel: tunnel.transpose()? })
+        let tunnel = match settings.port {
+            0 => None,
+            port => Some(listener(inherited.next(), (Ipv6Addr::UNSPECIFIED, port).into())?),
+        };
+        Ok(Self::Names { dns, proxy, tunnel })
     }
 
-    /// Returns duplicates of the sockets, for a successor.
+    /// Returns duplicates of the sockets, for a successor. [`Self::complete`] relies on their order.
     pub(super) fn descriptors(&self) -> io::Result<Arc<[OwnedFd]>> {
         let (required, optional) = match self {
             Self::Names { dns, proxy, tunnel } => {
@@ -70,6 +74,7 @@ pub(super) async fn share(descriptors: Arc<[OwnedFd]>, successor: &UnixStream) -
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_SOCKETS))];
         let mut rights = SendAncillaryBuffer::new(&mut space);
         rights.push(SendAncillaryMessage::ScmRights(&fds));
+        // Descriptors can only be sent together with at least one byte of data.
         Ok(rustix::net::sendmsg(successor, &[IoSlice::new(&[0])], &mut rights, SendFlags::NOSIGNAL)?)
     };
     successor.async_io(Interest::WRITABLE, send).await.map(drop)
@@ -78,9 +83,11 @@ pub(super) async fn share(descriptors: Arc<[OwnedFd]>, successor: &UnixStream) -
 /// Requests the sockets of another process. Fails if that process has retired.
 pub(super) async fn inherit(predecessor: &mut UnixStream) -> io::Result<Vec<OwnedFd>> {
     control::send(predecessor, &Request::ShareSockets).await?;
+
     let receive = || {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_SOCKETS))];
-        let (mut rights, mut byte) = (RecvAncillaryBuffer::new(&mut space), [0]);
+        let mut rights = RecvAncillaryBuffer::new(&mut space);
+        let mut byte = [0];
         let mut data = [IoSliceMut::new(&mut byte)];
         rustix::net::recvmsg(&*predecessor, &mut data, &mut rights, RecvFlags::CMSG_CLOEXEC)?;
         Ok(match rights.drain().next() {
@@ -88,6 +95,7 @@ pub(super) async fn inherit(predecessor: &mut UnixStream) -> io::Result<Vec<Owne
             _ => Vec::new(),
         })
     };
+
     let fds = predecessor.async_io(Interest::READABLE, receive).await?;
     if fds.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(fds) }
 }
@@ -98,11 +106,20 @@ fn listener(inherited: Option<OwnedFd>, address: SocketAddr) -> Result<TcpListen
         (address.ip() == Ipv6Addr::UNSPECIFIED).then(|| (Ipv4Addr::UNSPECIFIED, address.port()).into());
     let fits =
         |socket: &TcpListener| socket.local_addr().is_ok_and(|own| own == address || Some(own) == fallback);
-    let bound = inherited.map(TcpListener::from).filter(fits).map_or_else(|| listen(address), Ok);
+
+    let bound = match inherited.map(TcpListener::from) {
+        Some(socket) if fits(&socket) => Ok(socket),
+        unfit => {
+            // The old socket may have the same port on another address.
+            drop(unfit);
+            listen(address)
+        }
+    };
     let bound = bound.or_else(|error| match fallback {
         Some(fallback) if error.kind() != io::ErrorKind::AddrInUse => listen(fallback),
         _ => Err(error),
     });
+
     bound.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => Started::PortInUse(address.port()),
         _ => Started::Failed(format!("cannot listen on TCP port {}: {error}", address.port())),

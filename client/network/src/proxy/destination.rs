@@ -32,14 +32,18 @@ impl Activity {
 pub(super) struct Usage(Mutex<BTreeMap<AllocId, Weak<Activity>>>);
 
 impl Usage {
+    /// Counts a connection until the result is dropped.
     fn open(&self, alloc: AllocId) -> Arc<Activity> {
         let mut all = self.0.lock();
-        all.get(&alloc).and_then(Weak::upgrade).inspect(|activity| activity.touch()).unwrap_or_else(|| {
-            let activity = Arc::new(Activity(Mutex::new(Instant::now())));
-            all.retain(|_, other| other.strong_count() > 0);
-            all.insert(alloc, Arc::downgrade(&activity));
-            activity
-        })
+        if let Some(activity) = all.get(&alloc).and_then(Weak::upgrade) {
+            activity.touch();
+            return activity;
+        }
+
+        let activity = Arc::new(Activity(Mutex::new(Instant::now())));
+        all.retain(|_, other| other.strong_count() > 0);
+        all.insert(alloc, Arc::downgrade(&activity));
+        activity
     }
 
     /// Returns `None` if no connection is open.
@@ -57,19 +61,22 @@ impl Proxy {
             let alloc = allocs.get(&request.alloc);
             let admitted = access::admit(alloc, request);
             if let (Err(Refusal::Denied), Some(alloc)) = (&admitted, alloc) {
-                let (Connect { caller, port, .. }, name) = (request, alloc.group.host_name(None));
+                let Connect { caller, port, .. } = request;
+                let name = alloc.group.host_name(None);
                 self.0.denials.warn(format_args!(
                     "denied a connection from job `{caller}` to {name}:{port}; to allow it, add `{}` to the group's \
                      `allow_from`",
                     caller.namespace
                 ));
             }
+
             let usage = match request.port {
                 PortRef::Number(_) => &self.0.name_usage,
                 PortRef::Names(_) => &self.0.route_usage,
             };
             (admitted?, usage.open(request.alloc))
         };
+
         for address in addresses {
             if let Ok(socket) = tunnel::dial(address).await {
                 let place = Place::Local(activity);
@@ -88,13 +95,18 @@ impl Proxy {
         let Some(group) = unready.ok().and_then(|allocs| Some(allocs.get(&alloc)?.group.clone())) else {
             return;
         };
+
         let target = Target { group, slot: None };
         let started = Instant::now();
         loop {
+            // Connections by name count as idle from the start of the drain at the latest.
             let by_name = self.0.name_usage.idle_for(alloc).map(|idle| idle.max(started.elapsed()));
-            let Some(idle) = by_name.into_iter().chain(self.0.route_usage.idle_for(alloc)).min() else {
+            let by_route = self.0.route_usage.idle_for(alloc);
+            let Some(idle) = by_name.into_iter().chain(by_route).min() else {
+                // No connection is open.
                 return;
             };
+
             if idle >= IDLE_AFTER && self.0.peers.candidates(&target).iter().all(|copy| copy.alloc == alloc) {
                 return;
             }

@@ -1,5 +1,6 @@
 //! The limits on connections and log messages. `docs/reference/limits.md` lists them.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -78,9 +79,23 @@ struct Tickets {
 }
 
 impl Tickets {
+    /// Closes the oldest connection of the address that has the most.
+    fn evict(&mut self) {
+        let oldest_per_address = self
+            .by_address
+            .iter()
+            .filter_map(|(address, tickets)| Some((tickets.len(), *tickets.keys().next()?, *address)));
+        let victim = oldest_per_address.max_by_key(|(count, number, _)| (*count, Reverse(*number)));
+        if let Some((_, number, address)) = victim {
+            self.remove(address, number);
+        }
+    }
+
     fn remove(&mut self, address: IpAddr, number: u64) {
         let Some(tickets) = self.by_address.get_mut(&address) else { return };
-        self.taken -= usize::from(tickets.remove(&number).is_some());
+        if tickets.remove(&number).is_some() {
+            self.taken -= 1;
+        }
         if tickets.is_empty() {
             self.by_address.remove(&address);
         }
@@ -106,18 +121,15 @@ impl ConnectionSet {
         tickets.taken >= tickets.capacity
     }
 
+    /// Adds a connection. If the set is full, another connection is evicted.
     pub(crate) fn enter(&self, address: IpAddr) -> Ticket {
         let mut tickets = self.0.lock();
         if tickets.taken >= tickets.capacity {
-            let addresses = tickets.by_address.iter();
-            let oldest = addresses.filter_map(|(from, all)| Some((all.len(), *all.keys().next()?, *from)));
-            if let Some((_, number, from)) =
-                oldest.max_by_key(|(count, number, _)| (*count, u64::MAX - number))
-            {
-                tickets.remove(from, number);
-            }
+            tickets.evict();
         }
-        let ((sender, evicted), number) = (oneshot::channel(), tickets.next_number);
+
+        let (sender, evicted) = oneshot::channel();
+        let number = tickets.next_number;
         tickets.next_number += 1;
         tickets.taken += 1;
         tickets.by_address.entry(address).or_default().insert(number, sender);
@@ -132,7 +144,8 @@ impl Ticket {
             biased;
             result = work => result,
             _ = &mut self.evicted => {
-                Err(io::Error::other(format!("more than {} connections have not identified their caller", self.set.0.lock().capacity)))
+                let capacity = self.set.0.lock().capacity;
+                Err(io::Error::other(format!("more than {capacity} connections have not identified their caller")))
             }
         }
     }
@@ -146,11 +159,17 @@ impl Drop for Ticket {
 
 /// Logs at most one warning per second, with the number of warnings that it has omitted.
 #[derive(Debug, Default)]
-pub(crate) struct Throttle(Mutex<(Option<Instant>, u64)>);
+pub(crate) struct Throttle(Mutex<ThrottleState>);
+
+#[derive(Debug, Default)]
+struct ThrottleState {
+    logged_at: Option<Instant>,
+    omitted: u64,
+}
 
 impl Throttle {
     pub(crate) fn warn(&self, message: fmt::Arguments<'_>) {
-        let (logged_at, omitted) = &mut *self.0.lock();
+        let ThrottleState { logged_at, omitted } = &mut *self.0.lock();
         if logged_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
             *omitted += 1;
         } else {

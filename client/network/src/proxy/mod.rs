@@ -13,10 +13,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::names::access::Refusal;
+use client_core::names::access::{Connect, Refusal};
 use destination::Usage;
 use limits::{ConnectionSet, Limits, MAX_UNIDENTIFIED, Throttle, Ticket};
-use pki::tls::{Credentials, PeerTls};
+use pki::tls::{Credentials, PeerId, PeerTls};
 use pool::Owner;
 use proto::ids::JobKey;
 pub use source::Upstream;
@@ -44,11 +44,23 @@ struct Shared {
     tables: Arc<Tables>,
     peers: Arc<Peers>,
     limits: Limits,
+    /// The connections to local allocations through service names.
     name_usage: Usage,
+    /// The connections to local allocations from an ingress.
     route_usage: Usage,
     /// Limit the log messages that tasks and other hosts can cause.
     denials: Throttle,
     failures: Throttle,
+}
+
+/// A connection from a member of the cluster, whose request has not been answered yet.
+struct IncomingTunnel {
+    stream: Box<Stream>,
+    peer: PeerId,
+    node_name: String,
+    request: Request,
+    /// Canceled when the node's connections must be reset.
+    reset: CancellationToken,
 }
 
 impl Proxy {
@@ -105,11 +117,13 @@ impl Proxy {
             };
             self.accept(listener, spawn).await;
         };
+
         let serve = async {
             stop_accepting.run_until_cancelled(async { tokio::join!(from_tasks, from_nodes) }).await;
             tasks.close();
             tasks.wait().await;
         };
+
         // The first pass over the tables must precede the first announcement.
         tokio::select! {
             biased;
@@ -126,6 +140,7 @@ impl Proxy {
                 Ok((socket, from)) if tunnel::prepare(&socket).is_ok() => {
                     spawn(socket, unidentified.enter(from.ip()))
                 }
+                // The options of the socket cannot be set, so it is closed.
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -145,15 +160,18 @@ impl Proxy {
 
     /// Returns the job that has opened a redirected connection, and the address to which it connected.
     async fn identify(&self, client: &TcpStream) -> io::Result<(JobKey, SocketAddrV4)> {
-        let (from, local) = (client.peer_addr()?, client.local_addr()?);
+        let from = client.peer_addr()?;
+        let local = client.local_addr()?;
         let destination = rustix::net::sockopt::ip_original_dst(client).ok();
-        let destination = destination.filter(|it| IpAddr::V4(*it.ip()) != local.ip());
+        let destination = destination.filter(|original| IpAddr::V4(*original.ip()) != local.ip());
         let destination = destination.ok_or_else(|| {
             io::Error::other(format!("{from} connected to the proxy's port instead of a service"))
         })?;
+
         let alloc = callers::identify(&self.0.tables, client).await;
         let group = alloc.and_then(|alloc| Some(self.0.tables.allocs.borrow().get(&alloc)?.group.clone()));
         let group = group.ok_or_else(|| io::Error::other(format!("{from} does not belong to a task")))?;
+
         if self.0.tables.catalog.borrow().separates(&group, *destination.ip()) {
             let name = group.host_name(None);
             return Err(io::Error::other(format!("{name} has no network in common with {destination}")));
@@ -173,58 +191,77 @@ impl Proxy {
     }
 
     async fn serve_node(self, socket: TcpStream, ticket: Ticket, stop_links: CancellationToken) {
-        let (Some(tls), Ok(from)) = (&self.0.peers.tls, socket.peer_addr()) else { return };
-        let greet = async {
-            let (stream, peer) = tls.accept(Wire::accepted(socket)).await?;
-            let mut stream = Box::new(stream);
-            let request: Request = tunnel::read(&mut stream).await?;
-            let Some(admitted) = self.0.peers.admit(peer) else {
-                tunnel::write(&mut stream, &Answer::Err(Refusal::UnknownNode)).await?;
-                return Err(io::Error::other(format!("node {} is unknown, revoked or replaced", peer.node)));
-            };
-            Ok((stream, peer, request, admitted))
-        };
-        let (mut stream, peer, request, (name, reset)) =
-            match ticket.wait(Box::pin(within(SETUP_TIMEOUT, greet))).await {
-                Ok(greeted) => greeted,
+        let Some(tls) = &self.0.peers.tls else { return };
+        let Ok(from) = socket.peer_addr() else { return };
+
+        // The box frees the memory of the handshake before the connection is served.
+        let handshake = Box::pin(within(SETUP_TIMEOUT, self.accept_tunnel(tls, socket)));
+        let IncomingTunnel { mut stream, peer, node_name, request, reset } =
+            match ticket.wait(handshake).await {
+                Ok(incoming) => incoming,
                 // A node resets the attempts that it no longer needs.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return,
                 Err(error) => {
                     let error = pki::tls::with_explanation(error);
-                    return self.0.denials.warn(format_args!("rejected a tunnel from {from}: {error}"));
+                    self.0.denials.warn(format_args!("rejected a tunnel from {from}: {error}"));
+                    return;
                 }
             };
-        let (limits, owner) = (&self.0.limits, Owner::Node(name));
+
+        let node = Owner::Node(node_name);
         let serve = async {
-            match request {
-                Request::Link => {
-                    let permit = limits.links.try_acquire(&owner, 1).map_err(|_| Refusal::Busy);
-                    let _permit = answer(&mut stream, permit).await?;
-                    stop_links.run_until_cancelled(self.0.peers.announce(peer, &mut stream)).await
-                }
-                Request::Transfer(id) => {
-                    let _permit = limits.tunnels.try_acquire(&owner, 1).ok()?;
-                    // Any task could take over the name of the socket if the agent exits.
-                    let is_root = |agent: &UnixStream| agent.peer_cred().is_ok_and(|it| it.uid() == 0);
-                    let agent = UnixStream::connect(tunnel::transfer_socket(id)).await.ok().filter(is_root);
-                    let mut agent = answer(&mut stream, agent.ok_or(Refusal::Closed)).await?;
-                    copy_bidirectional_with_sizes(&mut stream, &mut agent, CHUNK, CHUNK).await.ok().map(drop)
-                }
-                Request::Connect(request) => {
-                    let open = async {
-                        let by_node = limits.tunnels.try_acquire(&owner, 1);
-                        let by_job = limits.incoming.try_acquire(&Owner::Job(request.caller.clone()), 1);
-                        let permits = by_node.ok().zip(by_job.ok()).ok_or(Refusal::Busy)?;
-                        Ok((self.connect_locally(&request).await?, permits))
-                    };
-                    let opened = Box::pin(open).await;
-                    let (upstream, _permits) = answer(&mut stream, opened).await?;
-                    upstream.relay(&mut *stream).await;
-                    Some(())
-                }
+            match &request {
+                Request::Link => self.serve_link(&mut stream, &node, peer, &stop_links).await,
+                Request::Transfer(id) => self.serve_transfer(&mut stream, &node, *id).await,
+                Request::Connect(request) => self.serve_connect(&mut stream, &node, request).await,
             }
         };
         reset.run_until_cancelled(serve).await;
+    }
+
+    /// Performs the TLS handshake, reads the request, and checks that the node is in the catalog.
+    async fn accept_tunnel(&self, tls: &PeerTls, socket: TcpStream) -> io::Result<IncomingTunnel> {
+        let (stream, peer) = tls.accept(Wire::accepted(socket)).await?;
+        let mut stream = Box::new(stream);
+        let request: Request = tunnel::read(&mut stream).await?;
+
+        let Some((node_name, reset)) = self.0.peers.admit(peer) else {
+            tunnel::write(&mut stream, &Answer::Err(Refusal::UnknownNode)).await?;
+            return Err(io::Error::other(format!("node {} is unknown, revoked or replaced", peer.node)));
+        };
+        Ok(IncomingTunnel { stream, peer, node_name, request, reset })
+    }
+
+    async fn serve_link(&self, stream: &mut Stream, node: &Owner, peer: PeerId, stop: &CancellationToken) {
+        let permit = self.0.limits.links.try_acquire(node, 1).map_err(|_| Refusal::Busy);
+        let Some(_permit) = answer(stream, permit).await else { return };
+
+        stop.run_until_cancelled(self.0.peers.announce(peer, stream)).await;
+    }
+
+    async fn serve_transfer(&self, stream: &mut Stream, node: &Owner, id: u64) {
+        let Ok(_permit) = self.0.limits.tunnels.try_acquire(node, 1) else { return };
+
+        // Any task could take over the name of the socket if the agent exits.
+        let is_root = |agent: &UnixStream| agent.peer_cred().is_ok_and(|peer| peer.uid() == 0);
+        let agent = UnixStream::connect(tunnel::transfer_socket(id)).await.ok().filter(is_root);
+        let Some(mut agent) = answer(stream, agent.ok_or(Refusal::Closed)).await else { return };
+
+        // After an error, both agents see their connection end.
+        copy_bidirectional_with_sizes(stream, &mut agent, CHUNK, CHUNK).await.ok();
+    }
+
+    async fn serve_connect(&self, stream: &mut Stream, node: &Owner, request: &Connect) {
+        let open = async {
+            let by_node = self.0.limits.tunnels.try_acquire(node, 1);
+            let by_job = self.0.limits.incoming.try_acquire(&Owner::Job(request.caller.clone()), 1);
+            let permits = by_node.ok().zip(by_job.ok()).ok_or(Refusal::Busy)?;
+            Ok((self.connect_locally(request).await?, permits))
+        };
+        let opened = Box::pin(open).await;
+        let Some((upstream, _permits)) = answer(stream, opened).await else { return };
+
+        upstream.relay(stream).await;
     }
 }
 

@@ -9,7 +9,7 @@ use client_core::names::access::{Connect, PortRef, Refusal};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use proto::catalog::Target;
-use proto::ids::{AllocId, JobKey};
+use proto::ids::{AllocId, JobKey, NodeId};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +24,7 @@ const MAX_PARALLEL_ATTEMPTS: usize = 3;
 const MAX_ATTEMPTS: usize = 16;
 /// A new connection without a candidate waits this long for one, for example during a blue/green promotion.
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between the rounds of attempts while a connection waits for a restarting copy.
 const HOLD_RETRY: Duration = Duration::from_millis(50);
 /// The time for all attempts together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -68,7 +69,10 @@ impl Proxy {
     pub async fn connect(&self, caller: &JobKey, destination: SocketAddrV4) -> io::Result<Upstream> {
         let target = self.0.tables.catalog.borrow().target(*destination.ip()).cloned();
         let target = target.ok_or_else(|| io::Error::other("no group has this address"))?;
-        let (peers, address, started) = (&self.0.peers, *destination.ip(), Instant::now());
+
+        let peers = &self.0.peers;
+        let address = *destination.ip();
+        let started = Instant::now();
         let order = Order { turn: peers.next_turn(&target), ejected: None };
 
         // A held connection also waits until the new copy listens, because one without a check is ready earlier.
@@ -95,28 +99,29 @@ impl Proxy {
         ports: &[String],
         alloc: AllocId,
     ) -> io::Result<Result<Upstream, Refusal>> {
-        let node = self
-            .0
-            .tables
-            .catalog
-            .borrow()
-            .groups()
-            .get(&target.group)
-            .and_then(|it| Some(it.copies.get(&alloc)?.node));
-        let link = match node {
-            None => return Ok(Err(Refusal::NotReady)),
-            Some(node) if node == self.0.tables.node => None,
-            Some(node) => Some(
-                self.0
-                    .peers
-                    .link_to(node)
-                    .filter(|_| self.0.peers.tls.is_some())
-                    .ok_or(io::ErrorKind::HostUnreachable)?,
-            ),
+        let Some(node) = self.node_of(target, alloc) else { return Ok(Err(Refusal::NotReady)) };
+        let link = if node == self.0.tables.node {
+            None
+        } else if self.0.peers.tls.is_none() {
+            return Err(io::ErrorKind::HostUnreachable.into());
+        } else {
+            Some(self.0.peers.link_to(node).ok_or(io::ErrorKind::HostUnreachable)?)
         };
 
-        let (caller, port) = (target.group.job.clone(), PortRef::Names(ports.to_vec()));
-        self.attempt(Connect { caller, alloc, is_by_slot: false, accepts_slow: true, port }, link).await
+        let request = Connect {
+            caller: target.group.job.clone(),
+            alloc,
+            is_by_slot: false,
+            accepts_slow: true,
+            port: PortRef::Names(ports.to_vec()),
+        };
+        self.attempt(request, link).await
+    }
+
+    fn node_of(&self, target: &Target, alloc: AllocId) -> Option<NodeId> {
+        let catalog = self.0.tables.catalog.borrow();
+        let copy = catalog.groups().get(&target.group)?.copies.get(&alloc)?;
+        Some(copy.node)
     }
 
     /// Like [`Self::connect`], for a route of the target's own job. The caller must bound the wait.
@@ -129,6 +134,8 @@ impl Proxy {
         self.try_copies(&target.group.job, target, PortRef::Names(ports.to_vec()), order).await
     }
 
+    /// Tries the copies with staggered starts, and returns the first connection. If no attempt succeeds and a copy was
+    /// refused as slow, a second round accepts slow copies.
     async fn try_copies(
         &self,
         caller: &JobKey,
@@ -136,12 +143,17 @@ impl Proxy {
         port: PortRef,
         order: &Order,
     ) -> io::Result<Upstream> {
-        let (peers, is_by_slot) = (&self.0.peers, target.slot.is_some());
+        let peers = &self.0.peers;
         let mut passes = peers.passes.subscribe();
-        let (mut tried, mut attempts) = (Vec::new(), FuturesUnordered::new());
+        let mut tried = Vec::new();
+        let mut attempts = FuturesUnordered::new();
         let mut next_at = Instant::now();
-        let (mut error, mut give_up_at) = (io::Error::other("no copy is ready"), next_at + CANDIDATE_TIMEOUT);
-        let (mut is_final, mut has_met_slow, mut accepts_slow) = (false, false, false);
+        let mut give_up_at = next_at + CANDIDATE_TIMEOUT;
+        let mut error = io::Error::other("no copy is ready");
+        let mut is_final = false;
+        let mut has_met_slow = false;
+        let mut accepts_slow = false;
+
         loop {
             let may_start = attempts.len() < MAX_PARALLEL_ATTEMPTS && tried.len() < MAX_ATTEMPTS;
             let mut is_due = may_start && next_at <= Instant::now();
@@ -150,13 +162,15 @@ impl Proxy {
                 let request = Connect {
                     caller: caller.clone(),
                     alloc: copy.alloc,
-                    is_by_slot,
+                    is_by_slot: target.slot.is_some(),
                     accepts_slow: accepts_slow || copy.rank > 0,
                     port: port.clone(),
                 };
                 attempts.push(self.attempt(request, link));
-                (next_at, is_due) = (Instant::now() + NEXT_ATTEMPT_AFTER, false);
+                next_at = Instant::now() + NEXT_ATTEMPT_AFTER;
+                is_due = false;
             }
+
             if attempts.is_empty() && has_met_slow && !accepts_slow {
                 accepts_slow = true;
                 tried.clear();
@@ -165,6 +179,7 @@ impl Proxy {
             if attempts.is_empty() && (is_final || give_up_at <= Instant::now()) {
                 return Err(io::Error::other(format!("{}: {error}", target.group.host_name(target.slot))));
             }
+
             tokio::select! {
                 biased;
                 Some(result) = attempts.next() => match result {
@@ -173,18 +188,24 @@ impl Proxy {
                         // Another copy would give the same answer, so waiting for one is useless.
                         is_final = matches!(refusal, Refusal::Denied | Refusal::Closed);
                         has_met_slow |= refusal == Refusal::Slow;
-                        (error, next_at) = (io::Error::other(refusal), Instant::now());
+                        error = io::Error::other(refusal);
+                        next_at = Instant::now();
                         give_up_at = next_at + CANDIDATE_TIMEOUT;
                     }
-                    Err(failure) => (error, next_at) = (pki::tls::with_explanation(failure), Instant::now()),
+                    Err(failure) => {
+                        error = pki::tls::with_explanation(failure);
+                        next_at = Instant::now();
+                    }
                 },
                 () = sleep_until(next_at), if may_start && !is_due => {}
+                // An attempt is due, but there is no candidate. The next pass may find one.
                 _ = passes.changed(), if is_due => {}
                 () = sleep_until(give_up_at), if attempts.is_empty() => {}
             }
         }
     }
 
+    /// Connects to one copy, which is on this node if there is no link. The outer error is that of the tunnel.
     async fn attempt(
         &self,
         request: Connect,
@@ -193,7 +214,9 @@ impl Proxy {
         let Some((link, tls)) = link.zip(self.0.peers.tls.as_ref()) else {
             return Ok(self.connect_locally(&request).await);
         };
-        let ((mut stream, reset), alloc) = (link.open(tls).await?, request.alloc);
+
+        let alloc = request.alloc;
+        let (mut stream, reset) = link.open(tls).await?;
         let answer =
             reset.run_until_cancelled(tunnel::request(&mut stream, &Request::Connect(request))).await;
         let answer = answer.ok_or(io::ErrorKind::HostUnreachable)??;

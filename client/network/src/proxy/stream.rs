@@ -44,6 +44,7 @@ impl UpstreamStream {
         if let (Poll::Ready(_), Place::Local(activity)) = (&result, &upstream.place) {
             activity.touch();
         }
+
         if result.is_pending()
             && self.reset.as_mut().is_some_and(|reset| reset.as_mut().poll(context).is_ready())
         {
@@ -92,11 +93,18 @@ impl AsyncWrite for UpstreamStream {
 
 impl Drop for UpstreamStream {
     fn drop(&mut self) {
-        let Some(Upstream { mut socket, .. }) = self.upstream.take().filter(|_| self.is_shut_down) else {
+        let Some(upstream) = self.upstream.take() else { return };
+        if !self.is_shut_down {
+            // Dropping the socket resets the connection.
             return;
-        };
+        }
+
+        let Upstream { mut socket, place, .. } = upstream;
+        // A drain need not wait for the close.
+        drop(place);
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
+            // After an error or a timeout, the copy gets a reset.
             timeout(CLOSE_TIMEOUT, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await.ok();
         });
     }

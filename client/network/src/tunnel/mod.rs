@@ -59,6 +59,7 @@ impl Announcement {
         let changes: Vec<_> = before.symmetric_difference(now).map(|id| (*id, now.contains(id))).collect();
         let mut parts: Vec<_> =
             changes.chunks(MAX_CHANGES).map(|part| Self { changes: part.to_vec(), has_more: true }).collect();
+
         let last = parts.pop().unwrap_or_default();
         parts.push(Self { has_more: false, ..last });
         parts

@@ -63,10 +63,13 @@ impl Flow {
                         break;
                     }
                     on_transfer();
+
                     // The kernel reports a reset only once. If a write got it, a read sees an ordinary end. `BrokenPipe`
                     // means that the stream had ended before the reset.
-                    let reset = reverse.write_error.filter(|kind| *kind != ErrorKind::BrokenPipe);
-                    if let Some(kind) = reset.filter(|_| self.has_ended) {
+                    if self.has_ended
+                        && let Some(kind) = reverse.write_error
+                        && kind != ErrorKind::BrokenPipe
+                    {
                         return Err(kind.into());
                     }
                 }
@@ -75,6 +78,7 @@ impl Flow {
         Ok(())
     }
 
+    /// Reads once, and keeps the bytes that the destination does not take at once. Pending only if the source is.
     fn poll_copy(
         &mut self,
         context: &mut Context<'_>,
@@ -86,6 +90,7 @@ impl Flow {
         ready!(Pin::new(from).poll_read(context, &mut buffer))?;
         let bytes = buffer.filled();
         self.has_ended = bytes.is_empty();
+
         if !self.has_ended {
             match Pin::new(to).poll_write(context, bytes) {
                 Poll::Ready(Ok(count)) => self.unwritten = bytes[count..].to_vec(),
@@ -96,12 +101,14 @@ impl Flow {
         Poll::Ready(Ok(()))
     }
 
+    /// Writes the kept bytes, and then forwards the end of the stream if there is one.
     fn poll_flush(&mut self, context: &mut Context<'_>, to: &mut dyn Socket) -> Poll<io::Result<()>> {
         let mut to = Pin::new(to);
         while !self.unwritten.is_empty() {
             let count = ready!(to.as_mut().poll_write(context, &self.unwritten))?;
             self.unwritten = self.unwritten[count..].to_vec();
         }
+
         if !self.has_ended {
             return to.poll_flush(context);
         }
@@ -130,7 +137,9 @@ impl Flow {
 struct Relay<'s> {
     near: &'s mut dyn Socket,
     far: &'s mut dyn Socket,
+    /// From `near` to `far`.
     outward: Flow,
+    /// From `far` to `near`.
     inward: Flow,
     checks: Interval,
 }
@@ -145,8 +154,10 @@ impl Relay<'_> {
         self.outward.advance(context, self.near, self.far, &self.inward, on_transfer)?;
         self.inward.advance(context, self.far, self.near, &self.outward, on_transfer)?;
         if !had_failed && self.write_error().is_some() {
+            // The other direction gets a full interval to forward its last bytes.
             self.checks.reset();
         }
+
         loop {
             let flows = [&self.outward, &self.inward];
             if flows.iter().all(|flow| flow.is_done || flow.write_error.is_some() || flow.is_abandoned) {
@@ -157,6 +168,7 @@ impl Relay<'_> {
             if flows.iter().all(|flow| flow.is_reading) {
                 return Poll::Pending;
             }
+
             ready!(self.checks.poll_tick(context));
             self.outward.check(self.far, &self.inward)?;
             self.inward.check(self.near, &self.outward)?;
@@ -176,10 +188,13 @@ pub async fn relay(near: &mut dyn Socket, far: &mut dyn Socket, on_transfer: imp
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut relay = Relay { near, far, outward: Flow::default(), inward: Flow::default(), checks };
     poll_fn(move |context| relay.poll(context, &on_transfer)).await?;
+
     for socket in [&mut *near as &mut dyn Socket, far] {
+        // Both streams are complete, so closing must no longer send a reset.
         rustix::net::sockopt::set_socket_linger(socket.tcp(), None)?;
         if socket.closes_last() {
             let tcp = socket.tcp();
+            // Waits for the other end to close. An error or a timeout loses no data.
             timeout(CHECK_INTERVAL, tcp.peek(&mut [0])).await.ok();
         }
     }

@@ -86,6 +86,7 @@ pub struct Wire {
     is_dialed: bool,
     /// Whether the last read filled its buffer.
     is_bulk: bool,
+    /// The bytes that were read ahead. The first `consumed` of them have been returned.
     ahead: Vec<u8>,
     consumed: usize,
 }
@@ -114,16 +115,21 @@ impl AsyncRead for Wire {
                 this.is_bulk = to.remaining() == 0;
                 return Poll::Ready(Ok(()));
             }
+
             let mut ahead = Vec::with_capacity(CHUNK);
             let count = ready!(pin!(this.tcp.read_buf(&mut ahead)).poll(context))?;
-            (this.ahead, this.is_bulk) = (ahead, count >= to.remaining());
+            this.ahead = ahead;
+            this.is_bulk = count >= to.remaining();
         }
+
         let rest = &this.ahead[this.consumed..];
         let count = rest.len().min(to.remaining());
         to.put_slice(&rest[..count]);
         this.consumed += count;
         if this.consumed == this.ahead.len() {
-            (this.ahead, this.consumed) = (Vec::new(), 0);
+            // Unlike `clear`, this frees the buffer.
+            this.ahead = Vec::new();
+            this.consumed = 0;
         }
         Poll::Ready(Ok(()))
     }
