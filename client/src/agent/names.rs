@@ -38,6 +38,7 @@ pub(super) async fn start(
     if config.names_port.is_some() || config.ingress.is_some() {
         tasks.local_allocs.enable();
     }
+
     let port = if membership.is_some() { config.names_port.unwrap_or(DEFAULT_TUNNEL_PORT) } else { 0 };
     let data_dir = config.data_dir.canonicalize().unwrap_or_else(|_| config.data_dir.clone());
     let settings = Settings {
@@ -47,7 +48,9 @@ pub(super) async fn start(
         binary: executor::binary_id(),
         ingress: None,
     };
-    let (link, conditions) = (node.link.subscribe(), tasks.conditions.clone());
+
+    let link = node.link.subscribe();
+    let conditions = tasks.conditions.clone();
     let inputs = Inputs {
         catalog: tasks.catalog.clone(),
         allocs: tasks.local_allocs.clone(),
@@ -56,26 +59,31 @@ pub(super) async fn start(
         has_session: Arc::new(move || link.borrow().server.is_some()),
     };
     let supervise = move |settings| Supervisor::new(settings, inputs.clone(), conditions.clone());
+
     if config.ingress.is_some() {
-        let (settings, (starting, started)) =
-            (Settings { ingress: config.ingress, ..settings.clone() }, oneshot::channel());
+        let settings = Settings { ingress: config.ingress, ..settings.clone() };
+        let (starting, started) = oneshot::channel();
         let ingress =
             super::ingress::run(settings, supervise.clone(), (node.clone(), tasks.catalog.clone()), starting);
         tasks.tracker.spawn(cancel.clone().run_until_cancelled_owned(ingress));
+        // After a timeout, the status follows with a second registration.
         tokio::time::timeout(STATUS_TIMEOUT, started).await.ok();
     }
+
     if config.names_port.is_none() {
         return node.set_status(Err(TURNED_OFF.to_owned()));
     }
     if !nix::unistd::geteuid().is_root() {
         return node.set_status(Err("the agent does not run as root".to_owned()));
     }
+
     let supervisor = supervise(settings.clone());
     let mut status = supervisor.status();
     tasks.tracker.spawn(cancel.clone().run_until_cancelled_owned(supervisor.run()));
     tokio::time::timeout(STATUS_TIMEOUT, status.changed()).await.ok();
     // A slow start must not make the other nodes close their links to this one.
     node.set_status(status.borrow_and_update().clone().unwrap_or_else(|| Ok(settings.clone())));
+
     let node = node.clone();
     tasks.tracker.spawn(async move {
         while status.changed().await.is_ok() {
@@ -86,8 +94,11 @@ pub(super) async fn start(
 
 impl NodeState {
     pub(super) fn new(identity: NodeIdentity, settings: NodeSettings) -> Self {
-        let (identity, settings) = (watch::Sender::new(identity), watch::Sender::new(Arc::new(settings)));
-        Self { identity, settings, link: watch::Sender::default() }
+        Self {
+            identity: watch::Sender::new(identity),
+            settings: watch::Sender::new(Arc::new(settings)),
+            link: watch::Sender::default(),
+        }
     }
 
     fn set_status(&self, status: Status) {
@@ -98,6 +109,7 @@ impl NodeState {
         self.set_attribute(&ATTRIBUTES, Some(attribute));
     }
 
+    /// Removes the attributes in `replaced` and adds `attribute`, in both the identity and the settings of tasks.
     pub(super) fn set_attribute(&self, replaced: &[&str], attribute: Option<(&str, String)>) {
         self.identity.send_if_modified(|identity| {
             let before = identity.attributes.clone();
@@ -106,6 +118,7 @@ impl NodeState {
             if identity.attributes == before {
                 return false;
             }
+
             let attributes = identity.attributes.clone();
             self.settings.send_modify(|settings| Arc::make_mut(settings).node.attributes = attributes);
             true

@@ -64,7 +64,10 @@ impl SharedCatalog {
             return;
         }
         self.catalog.send_modify(|catalog| {
-            changes.iter().for_each(|change| catalog.apply(change.clone()));
+            for change in &changes {
+                catalog.apply(change.clone());
+            }
+            // Sending fails only if there is no subscriber.
             // A subscription starts under the same lock, so it neither misses nor repeats this batch.
             self.batches.send(changes.into()).ok();
         });
@@ -73,7 +76,9 @@ impl SharedCatalog {
     /// Loads the stored catalog, and then stores its changes in the background until `stop` is canceled.
     pub async fn persist(&self, dir: Arc<DataDir>, tracker: &TaskTracker, stop: &CancellationToken) {
         let source = dir.clone();
-        self.apply(tracker.spawn_blocking(move || load(&source)).await.unwrap_or_default());
+        let stored = tracker.spawn_blocking(move || load(&source)).await.unwrap_or_default();
+        self.apply(stored);
+
         tracker.spawn(save_changes(self.watch(), dir, stop.clone()));
     }
 }
@@ -86,7 +91,11 @@ async fn save_changes(mut catalog: watch::Receiver<Catalog>, dir: Arc<DataDir>, 
             Ok(()) = catalog.changed() => {}
             () = stop.cancelled() => return,
         }
-        let (current, dir, is_last) = (catalog.clone(), dir.clone(), stop.is_cancelled());
+
+        // Read before the save, so that a change during the save gets another round.
+        let is_last = stop.is_cancelled();
+        let current = catalog.clone();
+        let dir = dir.clone();
         let saved = tokio::task::spawn_blocking(move || {
             let changes: Vec<Change> = current.borrow().changes().collect();
             save(&dir, &changes).map_err(|error| error.with_cause())
@@ -99,6 +108,7 @@ async fn save_changes(mut catalog: watch::Receiver<Catalog>, dir: Arc<DataDir>, 
                 SAVE_RETRY
             }
         };
+
         if is_last {
             return;
         }
@@ -116,6 +126,8 @@ impl Subscription {
             {
                 return batch;
             }
+
+            // The subscription is new or has lagged. The borrow blocks changes until the new receiver exists.
             let catalog = self.shared.current();
             self.batches = Some(self.shared.batches.subscribe());
             if catalog.range().is_some() {

@@ -29,6 +29,9 @@ use super::local::{LocalAllocs, Wait};
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The number of the [`Request::Wait`] that serves as a ping. The other waits count from 1.
+const PING: u64 = 0;
+
 /// A process hangs if it has not answered this many pings. Counting them tolerates a suspended agent.
 const MAX_MISSED_PINGS: u32 = 5;
 
@@ -70,16 +73,17 @@ pub(super) struct Link {
     pub(super) process: Process,
 }
 
-/// The requests that a process has received.
+/// Sends requests to a process, and remembers what it has sent, so that only changes follow.
 struct Sender<'s> {
     stream: WriteHalf<'s>,
     allocs: BTreeMap<AllocId, Option<Arc<Description>>>,
+    /// Whether [`Request::Retain`] has been sent at least once.
     has_retained: bool,
     is_synced: bool,
     /// The certificate and the trusted CAs.
     credentials: Option<(pki::CertificateInfo, String)>,
     pings: u32,
-    /// The unanswered waits by their number. A ping has the number 0.
+    /// The unanswered waits by their number.
     waits: BTreeMap<u64, Wait>,
     last_wait: u64,
 }
@@ -97,12 +101,17 @@ impl Link {
             terminate(&stream, &socket);
             return Err(io::Error::other("the network process does not respond"));
         };
-        let process = Process { settings, retired: CancellationToken::new(), problems: <_>::default() };
+
+        let process =
+            Process { settings, retired: CancellationToken::new(), problems: watch::Sender::default() };
         if is_retired {
             process.retired.cancel();
         } else {
             allocs.table.send_if_modified(|table| {
-                table.ready.extend(ready.into_iter().filter(|_| !table.is_restored));
+                if !table.is_restored {
+                    table.ready.extend(ready);
+                }
+                // No description has changed, so the links have nothing to send.
                 false
             });
         }
@@ -115,6 +124,7 @@ impl Link {
             control::send(&mut self.stream, &Request::Quit).await?;
             tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await
         };
+        // A process that does not exit in time is killed.
         timeout(HANG_TIMEOUT, exited).await.ok();
         terminate(&self.stream, &self.socket);
     }
@@ -129,13 +139,16 @@ impl Link {
             let receive = async {
                 let mut reader = BufReader::new(reader);
                 loop {
-                    sender.send(control::receive(&mut reader).await?).await.ok();
+                    let event: Event = control::receive(&mut reader).await?;
+                    // The receiver is dropped only together with this future.
+                    sender.send(event).await.ok();
                 }
             };
             let Err(error): io::Result<Infallible> = tokio::select! {
                 ended = receive => ended,
                 ended = Sender::new(writer).run(&inputs, &self.process, waits, events) => ended,
             };
+
             tracing::debug!(%error, "the connection to a network process has ended");
             terminate(&self.stream, &self.socket);
             self.process.retired.cancel();
@@ -164,15 +177,18 @@ impl<'s> Sender<'s> {
         mut waits: tokio::sync::broadcast::Receiver<Wait>,
         mut events: mpsc::Receiver<Event>,
     ) -> io::Result<Infallible> {
-        let (mut catalog, mut table) = (inputs.catalog.subscribe(), inputs.allocs.table.subscribe());
-        let (mut ticks, mut missed_pings) = (tokio::time::interval(PING_INTERVAL), 0);
+        let mut catalog = inputs.catalog.subscribe();
+        let mut table = inputs.allocs.table.subscribe();
+        let mut ticks = tokio::time::interval(PING_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut missed_pings = 0;
+
         loop {
             tokio::select! {
                 // The order makes `Synced` and each wait follow the changes that were made before them.
                 biased;
                 Some(event) = events.recv() => match event {
-                    Event::Done(0) => missed_pings = 0,
+                    Event::Done(PING) => missed_pings = 0,
                     Event::Done(number) => drop(self.waits.remove(&number)),
                     Event::Problems(problems) => drop(process.problems.send_replace(problems)),
                     Event::Traffic(traffic) => inputs.traffic.iter().for_each(|sum| sum.add(&traffic)),
@@ -182,16 +198,17 @@ impl<'s> Sender<'s> {
                 changes = catalog.next() => {
                     // The first catalog follows the enrollment.
                     self.send_credentials(inputs).await?;
-                    let is_needed = |it: &&Change| process.settings.ingress.is_some() || !matches!(it, Change::Ingress(_));
-                    self.send(&Request::Catalog(changes.iter().filter(is_needed).cloned().collect())).await?;
+                    self.send_catalog(&changes, &process.settings).await?;
                 }
                 Ok(()) = table.changed() => self.send_allocs(&inputs.allocs).await?,
                 _ = ticks.tick() => {
                     if missed_pings == MAX_MISSED_PINGS {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
-                    (missed_pings, self.pings) = (missed_pings + 1, self.pings.saturating_add(1));
-                    self.send(&Request::Wait(0, Condition::Received)).await?;
+                    missed_pings += 1;
+                    self.pings = self.pings.saturating_add(1);
+                    self.send(&Request::Wait(PING, Condition::Received)).await?;
+
                     self.send_credentials(inputs).await?;
                     self.send_allocs(&inputs.allocs).await?;
                 }
@@ -204,38 +221,55 @@ impl<'s> Sender<'s> {
         }
     }
 
+    /// Only an ingress process gets the routes and their keys.
+    async fn send_catalog(&mut self, changes: &[Change], settings: &Settings) -> io::Result<()> {
+        let is_ingress = settings.ingress.is_some();
+        let needed: Vec<Change> = changes
+            .iter()
+            .filter(|change| is_ingress || !matches!(change, Change::Ingress(_)))
+            .cloned()
+            .collect();
+        self.send(&Request::Catalog(needed)).await
+    }
+
+    /// Sends the credentials if they have changed.
     async fn send_credentials(&mut self, inputs: &Inputs) -> io::Result<()> {
-        let current = inputs.credentials.as_ref().and_then(|it| Some((it.identity()?, it.trust_pem())));
+        let Some(credentials) = &inputs.credentials else { return Ok(()) };
+        let current = credentials.identity().map(|certificate| (certificate, credentials.trust_pem()));
         // New servers that await a restore issue a certificate that no other node accepts, but they grant no session.
         if current == self.credentials || (self.credentials.is_some() && !(inputs.has_session)()) {
             return Ok(());
         }
         self.credentials = current;
-        let enrolled = inputs.credentials.as_ref().filter(|it| it.is_enrolled());
-        let Some((identity, trust)) = enrolled.and_then(|it| Some((it.secret_pem()?, it.trust_pem()))) else {
+
+        if !credentials.is_enrolled() {
             return Ok(());
-        };
+        }
+        let Some(identity) = credentials.secret_pem() else { return Ok(()) };
+        let trust = credentials.trust_pem();
         self.send(&Request::Credentials { identity: Value(identity.into()), trust }).await
     }
 
     /// Sends the changes of the allocations, and then `Synced` if the process has all of them for the first time.
     async fn send_allocs(&mut self, local: &LocalAllocs) -> io::Result<()> {
-        let restored = Some(local.table.borrow()).filter(|it| it.is_restored).map(|it| it.allocs.clone());
-        let Some(allocs) = restored else { return Ok(()) };
+        let Some(allocs) = restored_allocs(local) else { return Ok(()) };
+
         if !self.has_retained || self.allocs.keys().any(|id| !allocs.contains_key(id)) {
             self.send(&Request::Retain(allocs.keys().copied().collect::<BTreeSet<_>>())).await?;
             self.has_retained = true;
         }
-        for (id, description) in allocs.iter().filter_map(|(id, it)| Some((id, it.as_ref()?))) {
+
+        for (id, description) in &allocs {
+            let Some(description) = description else { continue };
             let sent = self.allocs.get(id).and_then(Option::as_ref);
             if sent.is_none_or(|sent| !Arc::ptr_eq(sent, description)) {
                 self.send(&Request::Alloc(*id, Box::new(Description::clone(description)))).await?;
             }
         }
         self.allocs = allocs;
-        if !self.is_synced
-            && (self.pings > MAX_PINGS_BEFORE_SYNC || self.allocs.values().all(Option::is_some))
-        {
+
+        let is_complete = self.allocs.values().all(Option::is_some);
+        if !self.is_synced && (is_complete || self.pings > MAX_PINGS_BEFORE_SYNC) {
             self.is_synced = true;
             self.send(&Request::Synced).await?;
         }
@@ -245,6 +279,12 @@ impl<'s> Sender<'s> {
     async fn send(&mut self, request: &Request) -> io::Result<()> {
         timeout(HANG_TIMEOUT, control::send(&mut self.stream, request)).await?
     }
+}
+
+/// Returns a copy of the allocations, or `None` while the agent is still announcing those of its predecessor.
+fn restored_allocs(local: &LocalAllocs) -> Option<BTreeMap<AllocId, Option<Arc<Description>>>> {
+    let table = local.table.borrow();
+    if table.is_restored { Some(table.allocs.clone()) } else { None }
 }
 
 /// Connects without blocking, even if the process hangs. Removes the socket of a process that has exited.
@@ -263,9 +303,16 @@ fn connect(socket: &Path) -> io::Result<UnixStream> {
 /// Removes the socket, and kills the process if it still has its end of the connection, which proves its PID.
 fn terminate(stream: &UnixStream, socket: &Path) {
     let is_open = rustix::net::send(stream, &[], rustix::net::SendFlags::NOSIGNAL).is_ok();
-    if let Some(pid) = stream.peer_cred().ok().and_then(|peer| peer.pid()).filter(|pid| is_open && *pid > 0) {
+    let peer_pid = stream.peer_cred().ok().and_then(|peer| peer.pid());
+    // The PID is 0 if the process is outside this PID namespace.
+    if is_open
+        && let Some(pid) = peer_pid
+        && pid > 0
+    {
         tracing::warn!(pid, "killing a network process that does not respond");
+        // The process may have exited meanwhile.
         kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
     }
+
     std::fs::remove_file(socket).ok();
 }

@@ -77,7 +77,10 @@ impl LocalAllocs {
         self.table.send_if_modified(|table| {
             let was_ready = table.ready.remove(&id);
             description.alloc.is_ready = is_ready.unwrap_or(was_ready);
-            table.ready.extend(description.alloc.is_ready.then_some(id));
+            if description.alloc.is_ready {
+                table.ready.insert(id);
+            }
+
             let current = table.allocs.entry(id).or_default();
             let has_changed = current.as_deref() != Some(&description);
             if has_changed {
@@ -110,7 +113,9 @@ impl LocalAllocs {
 
     async fn wait(&self, condition: Condition, timeout: Duration) {
         let (pending, done) = oneshot::channel();
-        if self.waits.send(Wait { condition, _pending: Arc::new(pending) }).is_ok() {
+        let has_processes = self.waits.send(Wait { condition, _pending: Arc::new(pending) }).is_ok();
+        if has_processes {
+            // `done` resolves when every link has dropped its clone. The caller continues after a timeout too.
             tokio::time::timeout(timeout, done).await.ok();
         }
     }

@@ -28,6 +28,7 @@ const LOG: &str = "log";
 
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
+const BACKOFF_FACTOR: u32 = 4;
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// A process that has run this long ends a crash loop.
@@ -62,8 +63,15 @@ pub struct Supervisor {
 impl Supervisor {
     #[must_use]
     pub fn new(settings: Settings, inputs: Inputs, conditions: Conditions) -> Self {
-        let (status, links, processes, problems) = Default::default();
-        Self { settings, inputs, conditions, status, links, processes, problems }
+        Self {
+            settings,
+            inputs,
+            conditions,
+            status: watch::Sender::default(),
+            links: JoinSet::new(),
+            processes: Vec::new(),
+            problems: BTreeMap::new(),
+        }
     }
 
     /// Subscribes to the status, which is `None` until the first start has succeeded or failed.
@@ -74,27 +82,26 @@ impl Supervisor {
 
     /// Runs until the future is dropped, which leaves the processes running.
     pub async fn run(mut self) -> Infallible {
-        let (directory, kind) = (self.settings.directory(), self.settings.kind());
-        for socket in control::sockets(&directory) {
-            if let Ok(link) = Link::attach(socket, &self.inputs.allocs).await {
-                self.add(link);
-            }
-        }
-        let (fault, log) = (self.conditions.scoped(format!("{kind} process")), directory.join(LOG));
-        let purpose =
-            if self.settings.ingress.is_some() { "serves routes" } else { "provides service names" };
-        let (mut failures, mut is_expected) =
-            (0u32, self.settings.ingress.is_some() || !self.processes.is_empty());
+        let directory = self.settings.directory();
+        self.attach_running(&directory).await;
+
+        let kind = self.settings.kind();
+        let log = directory.join(LOG);
+        let fault = self.conditions.scoped(format!("{kind} process"));
+        let purpose = if self.is_ingress() { "serves routes" } else { "provides service names" };
+        // A node on which service names have never worked has no fault. Its status gives the reason.
+        let mut is_expected = self.is_ingress() || !self.processes.is_empty();
+        let mut failures = 0u32;
         loop {
-            let started = self.ensure(&directory).await;
-            // After a failed upgrade, the previous process continues.
-            let running = self.processes.last().map(|process| process.settings.clone());
-            let status = running.map_or_else(|| started.clone().map(|current| current.settings), Ok);
-            self.status.send_if_modified(|current| current.replace(status.clone()) != Some(status));
+            let started = self.ensure_running(&directory).await;
+            self.publish_status(&started);
+
             let cause = match started {
                 Ok(Process { retired, .. }) => {
                     is_expected = true;
-                    if retired.run_until_cancelled(self.report_for(STABLE_AFTER)).await.is_some() {
+                    let is_stable =
+                        retired.run_until_cancelled(self.report_for(STABLE_AFTER)).await.is_some();
+                    if is_stable {
                         fault.set(None);
                         failures = 0;
                         retired.run_until_cancelled(self.report()).await;
@@ -104,15 +111,39 @@ impl Supervisor {
                 }
                 Err(cause) => format!("cannot start: {cause}"),
             };
+
             failures = failures.saturating_add(1);
-            // A node that cannot have service names has no fault.
             if failures >= CRASH_LOOP && is_expected {
                 let problem = Problem::new(format!("the process that {purpose} {cause}"));
                 fault.set(Some(problem.affecting(self.affected()).after(Duration::ZERO)));
             }
-            self.report_for(FIRST_BACKOFF.saturating_mul(4u32.saturating_pow(failures - 1)).min(MAX_BACKOFF))
-                .await;
+
+            let backoff = FIRST_BACKOFF.saturating_mul(BACKOFF_FACTOR.saturating_pow(failures - 1));
+            self.report_for(backoff.min(MAX_BACKOFF)).await;
         }
+    }
+
+    const fn is_ingress(&self) -> bool {
+        self.settings.ingress.is_some()
+    }
+
+    /// Takes over the processes that an earlier agent has started.
+    async fn attach_running(&mut self, directory: &Path) {
+        for socket in control::sockets(directory) {
+            // After an error, the process has exited or has been killed.
+            if let Ok(link) = Link::attach(socket, &self.inputs.allocs).await {
+                self.add(link);
+            }
+        }
+    }
+
+    fn publish_status(&self, started: &Result<Process, String>) {
+        let status: Status = match self.processes.last() {
+            // After a failed upgrade, this is the previous process, which continues.
+            Some(running) => Ok(running.settings.clone()),
+            None => started.clone().map(|process| process.settings),
+        };
+        self.status.send_if_modified(|current| current.replace(status.clone()) != Some(status));
     }
 
     fn add(&mut self, link: Link) {
@@ -127,38 +158,43 @@ impl Supervisor {
     }
 
     /// Returns the process with the current settings, and starts it if necessary.
-    async fn ensure(&mut self, directory: &Path) -> Result<Process, String> {
+    async fn ensure_running(&mut self, directory: &Path) -> Result<Process, String> {
         self.forget_retired();
         if let Some(current) = self.processes.iter().find(|process| process.settings == self.settings) {
             return Ok(current.clone());
         }
+
         let started = timeout(START_TIMEOUT, spawn(&self.settings, directory)).await;
         let pid = started.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| error.to_string())?;
         let link = Link::attach(directory.join(control::socket_name(pid)), &self.inputs.allocs).await;
         let link = link.map_err(|error| error.to_string())?;
         tracing::info!(pid, "started the {} process", self.settings.kind());
+
         let process = link.process.clone();
         self.add(link);
         Ok(process)
     }
 
     async fn report_for(&mut self, duration: Duration) {
+        // `report` never returns, so the timeout is the normal end.
         timeout(duration, self.report()).await.ok();
     }
 
     /// Service names concern all allocations of the node, and the ingress none in particular.
     fn affected(&self) -> Vec<AllocId> {
-        if self.settings.ingress.is_some() { Vec::new() } else { self.inputs.allocs.ids() }
+        if self.is_ingress() { Vec::new() } else { self.inputs.allocs.ids() }
     }
 
     /// Reports the problems of the processes as node conditions.
     async fn report(&mut self) -> Infallible {
         loop {
             self.forget_retired();
+
             let mut current: BTreeMap<String, String> =
                 self.processes.iter().flat_map(|process| process.problems.borrow().clone()).collect();
             // Without a session, the catalog may list dead nodes as alive, or this node may be the one that is cut off.
             current.retain(|name, _| (self.inputs.has_session)() || !name.starts_with(UNREACHABLE_PREFIX));
+
             self.problems.retain(|name, _| current.contains_key(name));
             for (name, message) in current {
                 let mut problem = Problem::new(&message).affecting(self.affected());
@@ -167,10 +203,11 @@ impl Supervisor {
                 }
 
                 // Both kinds of process may have a problem of the same name.
-                let prefix = if self.settings.ingress.is_some() { "ingress: " } else { "" };
+                let prefix = if self.is_ingress() { "ingress: " } else { "" };
                 let scoped = |name: &String| self.conditions.scoped(format!("{prefix}{name}"));
                 self.problems.entry(name).or_insert_with_key(scoped).set(Some(problem));
             }
+
             tokio::time::sleep(REPORT_INTERVAL).await;
         }
     }
@@ -197,31 +234,35 @@ pub async fn turn_off(data_dir: &Path) {
     if !directory.exists() {
         return;
     }
+
     end_processes(&directory).await;
     // A process that was killed has left its rules behind.
     network::process::remove_unused_rules().await;
+    // A directory that remains only makes the next call repeat these steps.
     proto::fs::remove_tree(&directory).ok();
 }
 
 /// Starts a network process, and returns its PID once it listens on its control socket.
 async fn spawn(settings: &Settings, directory: &Path) -> io::Result<u32> {
-    let created = fs::DirBuilder::new().mode(0o700).create(directory);
-    let log = created
-        .or_else(|error| if directory.is_dir() { Ok(()) } else { Err(error) })
-        .and_then(|()| File::options().create(true).append(true).open(directory.join(LOG)))
+    let log = open_log(directory)
         .map_err(|error| io::Error::other(format!("cannot write to {}: {error}", directory.display())))?;
+
     let mut command = Command::new("/proc/self/exe");
     command.arg0("minijob").args(settings.to_arguments()).current_dir(directory);
     for name in SECRET_VARIABLES {
         command.env_remove(name);
     }
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()?;
+
     let exited = || {
         let log = directory.join(LOG);
         io::Error::other(format!("the {} process has exited; see {}", settings.kind(), log.display()))
     };
-    let (pid, mut output) = child.id().zip(child.stdout.take()).ok_or_else(exited)?;
+    let pid = child.id().ok_or_else(exited)?;
+    let mut output = child.stdout.take().ok_or_else(exited)?;
+    // Reaps the process when it exits.
     tokio::spawn(async move { child.wait().await });
+
     match control::receive(&mut output).await.map_err(|_| exited())? {
         Started::Listening => Ok(pid),
         Started::PortInUse(port) => Err(io::Error::other(describe_port_in_use(port, settings).await)),
@@ -229,10 +270,22 @@ async fn spawn(settings: &Settings, directory: &Path) -> io::Result<u32> {
     }
 }
 
+/// Opens the log for appending. Creates the control directory if it is missing.
+fn open_log(directory: &Path) -> io::Result<File> {
+    if let Err(error) = fs::DirBuilder::new().mode(0o700).create(directory)
+        && !directory.is_dir()
+    {
+        return Err(error);
+    }
+    File::options().create(true).append(true).open(directory.join(LOG))
+}
+
 async fn describe_port_in_use(port: u16, settings: &Settings) -> String {
     let find = move || sockets::listener(Some(Ipv4Addr::UNSPECIFIED.into()), port, Protocol::Tcp)?.holder();
     let holder = tokio::task::spawn_blocking(find).await.ok().flatten();
-    let holder = holder.map(|it| format!(" by {} (PID {})", it.program, it.pid)).unwrap_or_default();
+    let holder =
+        holder.map(|holder| format!(" by {} (PID {})", holder.program, holder.pid)).unwrap_or_default();
+
     let alternative = match settings.ingress {
         Some(addresses) if addresses.http.port() == port => ", or set `ingress_http` in agent.yml",
         Some(_) => ", or set `ingress_https` in agent.yml",

@@ -65,12 +65,14 @@ pub enum Refusal {
 /// [`Refusal::Denied`] comes before the other reasons, so that a denied caller does not learn which ports exist.
 pub fn admit(alloc: Option<&LocalAlloc>, request: &Connect) -> Result<Vec<SocketAddr>, Refusal> {
     let alloc = alloc.ok_or(Refusal::NotReady)?;
-    let (caller, job) = (&request.caller, &alloc.group.job);
     let number = match &request.port {
         PortRef::Number(number) => Some(*number),
         PortRef::Names(names) => names.iter().find_map(|name| alloc.port_numbers.get(name)).copied(),
     };
     let declared = number.and_then(|number| alloc.ports.get(&number));
+
+    let caller = &request.caller;
+    let job = &alloc.group.job;
     let is_open = !alloc.access.private || declared.is_some_and(|port| port.is_published);
     let is_allowed = caller == job
         || alloc.access.allow_from.contains(&caller.namespace)
@@ -78,15 +80,20 @@ pub fn admit(alloc: Option<&LocalAlloc>, request: &Connect) -> Result<Vec<Socket
     if !is_allowed {
         return Err(Refusal::Denied);
     }
+
     if !alloc.is_ready && !request.is_by_slot {
         return Err(Refusal::NotReady);
     }
     if alloc.is_slow && !request.is_by_slot && !request.accepts_slow {
         return Err(Refusal::Slow);
     }
-    let of_containers =
-        alloc.containers.iter().filter_map(|address| Some(SocketAddr::new(*address, number?)));
-    Ok(declared.map_or_else(|| of_containers.collect(), |port| port.addresses.clone()))
+
+    if let Some(port) = declared {
+        return Ok(port.addresses.clone());
+    }
+    // Only containers get undeclared ports, because such a port of the node may belong to any program.
+    let Some(number) = number else { return Ok(Vec::new()) };
+    Ok(alloc.containers.iter().map(|address| SocketAddr::new(*address, number)).collect())
 }
 
 #[cfg(test)]

@@ -31,8 +31,11 @@ pub struct Routes {
 
 #[derive(Debug, Default)]
 struct Route {
+    /// The group's entries in `Routes::hosts`.
     copies: Vec<(NodeId, AllocId)>,
+    /// The addresses of the group and its slots that have a candidate.
     live: Vec<Ipv4Addr>,
+    /// The position in the round robin.
     turn: usize,
 }
 
@@ -59,7 +62,10 @@ impl Routes {
             };
             self.stale.extend(changed.into_iter().map(|key| GroupKey::clone(key)));
         }
-        self.ready.extend(ready.map(|ready| (node, ready)));
+
+        if let Some(ready) = ready {
+            self.ready.insert(node, ready);
+        }
     }
 
     /// Returns the nodes that had a copy at the last refresh.
@@ -70,17 +76,13 @@ impl Routes {
     /// Visits the groups in `changed`, and those that [`Self::set_ready`] has affected since the last call.
     pub fn refresh(&mut self, catalog: &Catalog, mut changed: BTreeSet<GroupKey>) -> LiveChanges {
         changed.append(&mut self.stale);
+
         let mut changes = LiveChanges::default();
         for key in changed {
             let before = self.groups.remove(&key).unwrap_or_default();
             changes.lost.extend(before.live);
-            for (node, alloc) in before.copies {
-                let copies = self.hosts.entry(node).or_default();
-                copies.remove(&alloc);
-                if copies.is_empty() {
-                    self.hosts.remove(&node);
-                }
-            }
+            self.remove_from_hosts(&before.copies);
+
             let Some(entry) = catalog.groups().get(&key).filter(|entry| !entry.copies.is_empty()) else {
                 continue;
             };
@@ -89,19 +91,42 @@ impl Routes {
             for (node, alloc) in &copies {
                 self.hosts.entry(*node).or_default().insert(*alloc, key.clone());
             }
+
             let live = self.live_addresses(entry);
             changes.live.extend(&live);
             self.groups.insert(key, Route { copies, live, turn: before.turn });
         }
+
         changes.lost.retain(|address| !changes.live.contains(address));
         changes
     }
 
+    fn remove_from_hosts(&mut self, copies: &[(NodeId, AllocId)]) {
+        for (node, alloc) in copies {
+            let on_node = self.hosts.entry(*node).or_default();
+            on_node.remove(alloc);
+            if on_node.is_empty() {
+                self.hosts.remove(node);
+            }
+        }
+    }
+
+    /// A slot needs only a copy on a reachable node. The group's own address needs a copy that serves.
     fn live_addresses(&self, entry: &GroupEntry) -> Vec<Ipv4Addr> {
-        let group =
-            entry.address.filter(|_| entry.copies.iter().any(|(id, copy)| self.is_serving(*id, copy)));
-        let reachable = entry.copies.values().filter(|copy| self.ready.contains_key(&copy.node));
-        reachable.filter_map(|copy| entry.slots.get(copy.slot as usize).copied()).chain(group).collect()
+        let mut live: Vec<Ipv4Addr> = entry
+            .copies
+            .values()
+            .filter(|copy| self.is_reachable(copy))
+            .filter_map(|copy| entry.slots.get(copy.slot as usize).copied())
+            .collect();
+        if entry.copies.iter().any(|(id, copy)| self.is_serving(*id, copy)) {
+            live.extend(entry.address);
+        }
+        live
+    }
+
+    fn is_reachable(&self, copy: &CopyEntry) -> bool {
+        self.ready.contains_key(&copy.node)
     }
 
     fn is_ready(&self, alloc: AllocId, copy: &CopyEntry) -> bool {
@@ -118,27 +143,38 @@ impl Routes {
     #[must_use]
     pub fn candidates(&self, catalog: &Catalog, target: &Target) -> Vec<Candidate> {
         let copies = catalog.groups().get(&target.group).into_iter().flat_map(|entry| &entry.copies);
-        let candidate =
-            |(alloc, copy): (&AllocId, &CopyEntry), rank| Candidate { alloc: *alloc, node: copy.node, rank };
         let Some(slot) = target.slot else {
-            let serving = copies.filter(|(id, copy)| self.is_serving(**id, copy));
-            return serving.map(|(id, copy)| candidate((id, copy), copy.fault.is_some().into())).collect();
+            return copies
+                .filter(|(id, copy)| self.is_serving(**id, copy))
+                .map(|(id, copy)| Candidate {
+                    alloc: *id,
+                    node: copy.node,
+                    rank: usize::from(copy.fault.is_some()),
+                })
+                .collect();
         };
-        let mut copies: Vec<_> =
-            copies.filter(|(_, copy)| copy.slot == slot && self.ready.contains_key(&copy.node)).collect();
-        copies.sort_by_key(|(id, copy)| (!self.is_ready(**id, copy), !copy.is_eligible));
-        copies.into_iter().zip(0..).map(|(it, rank)| candidate(it, rank)).collect()
+
+        let mut in_slot: Vec<_> =
+            copies.filter(|(_, copy)| copy.slot == slot && self.is_reachable(copy)).collect();
+        // The sort is stable, so equal copies stay in the order of their IDs.
+        in_slot.sort_by_key(|(id, copy)| (!self.is_ready(**id, copy), !copy.is_eligible));
+        in_slot
+            .into_iter()
+            .enumerate()
+            .map(|(rank, (id, copy))| Candidate { alloc: *id, node: copy.node, rank })
+            .collect()
     }
 
     /// Returns whether an address without a candidate is likely to get one soon, because a copy stops or starts.
     #[must_use]
     pub fn expects_copy(&self, catalog: &Catalog, address: Ipv4Addr) -> bool {
-        let group = catalog
-            .target(address)
-            .filter(|it| it.slot.is_none())
-            .and_then(|it| catalog.groups().get(&it.group));
-        let mut copies = group.into_iter().flat_map(|entry| entry.copies.values());
-        copies.any(|copy| copy.fault != Some(CopyFault::Checks) && self.ready.contains_key(&copy.node))
+        let Some(target) = catalog.target(address) else { return false };
+        if target.slot.is_some() {
+            return false;
+        }
+
+        let Some(entry) = catalog.groups().get(&target.group) else { return false };
+        entry.copies.values().any(|copy| copy.fault != Some(CopyFault::Checks) && self.is_reachable(copy))
     }
 
     /// Returns the ready allocations that a node has announced.
@@ -148,9 +184,11 @@ impl Routes {
 
     /// Counts a connection, and returns the `turn` for [`choose`]. Connections to slots do not shift the group's turns.
     pub fn next_turn(&mut self, target: &Target) -> usize {
-        let Some(route) = self.groups.get_mut(&target.group).filter(|_| target.slot.is_none()) else {
+        if target.slot.is_some() {
             return 0;
-        };
+        }
+
+        let Some(route) = self.groups.get_mut(&target.group) else { return 0 };
         route.turn = route.turn.wrapping_add(1);
         route.turn
     }
@@ -166,12 +204,30 @@ pub fn choose(
     turn: usize,
     is_late: impl Fn(NodeId) -> bool,
 ) -> Option<Candidate> {
-    let untried = candidates.iter().filter(|it| tried.iter().all(|other| other.alloc != it.alloc));
-    let cost = |it: &Candidate| (it.rank, is_late(it.node), tried.iter().any(|other| other.node == it.node));
-    let mut costs: Vec<_> = untried.map(|it| (cost(it), *it)).collect();
-    let lowest = costs.iter().map(|(cost, _)| *cost).min()?;
-    costs.retain(|(cost, _)| *cost == lowest);
-    Some(costs[turn % costs.len()].1)
+    let cost = |candidate: &Candidate| Cost {
+        rank: candidate.rank,
+        is_node_late: is_late(candidate.node),
+        is_node_tried: tried.iter().any(|other| other.node == candidate.node),
+    };
+    let mut best: Vec<_> = candidates
+        .iter()
+        .filter(|candidate| tried.iter().all(|other| other.alloc != candidate.alloc))
+        .map(|candidate| (cost(candidate), *candidate))
+        .collect();
+
+    let lowest = best.iter().map(|(cost, _)| *cost).min()?;
+    best.retain(|(cost, _)| *cost == lowest);
+
+    let (_, chosen) = best[turn % best.len()];
+    Some(chosen)
+}
+
+/// Lower is better. The fields are compared in the order of their declaration.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Cost {
+    rank: usize,
+    is_node_late: bool,
+    is_node_tried: bool,
 }
 
 #[cfg(test)]

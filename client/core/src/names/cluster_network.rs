@@ -17,20 +17,28 @@ pub(super) fn resolve(catalog: &Catalog, caller: &GroupKey, labels: &[&str]) -> 
     if joined.is_empty() || matches!(labels, [_, _, .., DOMAIN]) {
         return None;
     }
-    let (name, namespace) = (labels.join("."), &caller.job.namespace);
+
+    let name = labels.join(".");
+    let namespace = &caller.job.namespace;
     let first = GroupKey { job: JobKey::new(namespace, ""), group: String::new() };
-    let (mut of_own_job, mut of_others) = (None::<BTreeSet<_>>, None);
-    for (key, entry) in catalog.groups().range(first..).take_while(|(key, _)| key.job.namespace == *namespace)
-    {
+    let in_namespace = catalog.groups().range(first..).take_while(|(key, _)| key.job.namespace == *namespace);
+
+    // An empty set means that an alias matches, but has no address.
+    let mut of_own_job: Option<BTreeSet<Ipv4Addr>> = None;
+    let mut of_others: Option<BTreeSet<Ipv4Addr>> = None;
+    for (key, entry) in in_namespace {
         let found = if key.job == caller.job { &mut of_own_job } else { &mut of_others };
-        for (network, aliases) in entry.cluster_networks.iter().filter(|(it, _)| joined.contains_key(*it)) {
-            let names = [Some(name.as_str()), without_network(&name, network)].into_iter().flatten();
-            let pairs = names.flat_map(|name| aliases.iter().map(move |alias| (name, alias)));
+        let common_networks =
+            entry.cluster_networks.iter().filter(|(network, _)| joined.contains_key(*network));
+        for (network, aliases) in common_networks {
+            let spellings = [Some(name.as_str()), without_network(&name, network)].into_iter().flatten();
+            let pairs = spellings.flat_map(|name| aliases.iter().map(move |alias| (name, alias)));
             for addresses in pairs.filter_map(|(name, alias)| addresses(entry, alias, name)) {
                 found.get_or_insert_default().extend(addresses);
             }
         }
     }
+
     of_own_job.or(of_others).map(Vec::from_iter)
 }
 
@@ -44,13 +52,17 @@ fn addresses(entry: &GroupEntry, alias: &str, name: &str) -> Option<Vec<Ipv4Addr
     if name == alias {
         return Some(Vec::from_iter(entry.address));
     }
+
     if name.strip_prefix("tasks.") == Some(alias) {
         let copies = entry.copies.values().filter(|copy| copy.is_eligible);
         return Some(copies.filter_map(|copy| entry.slots.get(copy.slot as usize).copied()).collect());
     }
+
     let (before, after) = alias.split_once(SLOT_NUMBER)?;
     let number: usize = name.strip_prefix(before)?.strip_suffix(after)?.parse().ok()?;
-    Some(vec![*entry.slots.get(number.checked_sub(1)?)?])
+    // The numbers start at 1, and the slots at 0.
+    let slot = number.checked_sub(1)?;
+    Some(vec![*entry.slots.get(slot)?])
 }
 
 #[cfg(test)]

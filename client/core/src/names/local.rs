@@ -48,45 +48,64 @@ impl Description {
         let mut by_priority: Vec<&Attempt> = attempts.values().collect();
         by_priority.sort_by_key(|attempt| !attempt.is_essential);
         let containers = unique(by_priority.into_iter().flat_map(Attempt::addresses));
-        let tcp = spec.group.ports.iter().filter(|(_, port)| port.protocol != Protocol::Udp);
-        let ports: Vec<_> = tcp
-            .filter_map(|(name, port)| Some((name, local_port(spec, name, port, &attempts, node)?)))
+
+        let mut ports = BTreeMap::new();
+        let mut port_numbers = BTreeMap::new();
+        for (name, port) in spec.group.ports.iter().filter(|(_, port)| port.protocol != Protocol::Udp) {
+            if let Some((number, destination)) = local_port(spec, name, port, &attempts, node) {
+                port_numbers.insert(name.clone(), number);
+                ports.insert(number, destination);
+            }
+        }
+
+        let container_specs = || spec.group.tasks.values().filter_map(|task| task.container());
+        let search_domains = container_specs()
+            .filter_map(|container| container.dns_search.first())
+            .map(|domain| domain.trim_end_matches('.').to_ascii_lowercase())
             .collect();
-        let settings = spec.group.tasks.values().filter_map(|task| task.container());
-        let search_domains = settings.clone().filter_map(|it| it.dns_search.first());
+        let name_servers =
+            container_specs().flat_map(|container| &container.dns).filter_map(|server| server.parse().ok());
+
         let alloc = LocalAlloc {
             group: GroupKey { job: spec.job_key(), group: spec.group_name.clone() },
             slot: spec.index,
             is_ready: false,
             is_slow: false,
             access: spec.group.access.clone(),
-            port_numbers: ports.iter().map(|(name, (number, _))| ((*name).clone(), *number)).collect(),
-            ports: ports.into_iter().map(|(_, port)| port).collect(),
+            port_numbers,
+            ports,
             containers,
-            sources: attempts.values().flat_map(|attempt| attempt.sources.clone()).collect(),
-            search_domains: search_domains
-                .map(|domain| domain.trim_end_matches('.').to_ascii_lowercase())
-                .collect(),
-            name_servers: unique(settings.flat_map(|it| &it.dns).filter_map(|server| server.parse().ok())),
+            sources: all_sources(&attempts),
+            search_domains,
+            name_servers: unique(name_servers),
         };
         Self { alloc, attempts }
     }
 
     /// Removes the attempt of a process that has exited, and the addresses that no other attempt shares.
     pub fn remove_process(&mut self, pid: u32) {
-        let addresses = |attempts: &BTreeMap<String, Attempt>| -> BTreeSet<IpAddr> {
-            attempts.values().flat_map(Attempt::addresses).collect()
-        };
-        let (alloc, before) = (&mut self.alloc, addresses(&self.attempts));
-        alloc.is_ready &= !self.attempts.values().any(|attempt| attempt.pid == pid && attempt.is_essential);
+        if self.attempts.values().any(|attempt| attempt.pid == pid && attempt.is_essential) {
+            self.alloc.is_ready = false;
+        }
+
+        let addresses_before = all_addresses(&self.attempts);
         self.attempts.retain(|_, attempt| attempt.pid != pid);
-        let released = &before - &addresses(&self.attempts);
-        alloc.sources = self.attempts.values().flat_map(|attempt| attempt.sources.clone()).collect();
-        alloc.containers.retain(|address| !released.contains(address));
-        for port in alloc.ports.values_mut() {
+        let released = &addresses_before - &all_addresses(&self.attempts);
+
+        self.alloc.sources = all_sources(&self.attempts);
+        self.alloc.containers.retain(|address| !released.contains(address));
+        for port in self.alloc.ports.values_mut() {
             port.addresses.retain(|address| !released.contains(&address.ip()));
         }
     }
+}
+
+fn all_addresses(attempts: &BTreeMap<String, Attempt>) -> BTreeSet<IpAddr> {
+    attempts.values().flat_map(Attempt::addresses).collect()
+}
+
+fn all_sources(attempts: &BTreeMap<String, Attempt>) -> BTreeSet<Source> {
+    attempts.values().flat_map(|attempt| attempt.sources.clone()).collect()
 }
 
 /// Returns whether a task is a process or a container in the node's network.
@@ -100,7 +119,8 @@ pub fn uses_host_network(task: &Task) -> bool {
 pub fn is_essential(spec: &Spec, task: &str) -> bool {
     let has_service = || spec.group.services.iter().any(|service| service.task == task);
     let lifecycle = spec.group.tasks.get(task).map(|task| task.lifecycle);
-    lifecycle.is_some_and(|it| it == Lifecycle::Main || (it.is_sidecar() && has_service()))
+    lifecycle
+        .is_some_and(|lifecycle| lifecycle == Lifecycle::Main || (lifecycle.is_sidecar() && has_service()))
 }
 
 /// Returns whether the allocation may get new connections. Returns `None` if that depends on a check that has had
@@ -122,11 +142,17 @@ pub fn readiness<'c>(
     if is_ending || !is_running || spec.kind.is_batch() || spec.one_off.is_some() {
         return Some(false);
     }
+
     let states = || essential().flat_map(|(name, _)| checks(name)).map(|(_, state)| state);
-    if states().any(|it| matches!(it.status, CheckStatus::Starting | CheckStatus::Failing) && !it.is_slow()) {
+    let has_failing_check = states().any(|state| {
+        matches!(state.status, CheckStatus::Starting | CheckStatus::Failing) && !state.is_slow()
+    });
+    if has_failing_check {
         return Some(false);
     }
-    states().all(|state| state.status == CheckStatus::Passing).then_some(true)
+
+    let all_pass = states().all(|state| state.status == CheckStatus::Passing);
+    if all_pass { Some(true) } else { None }
 }
 
 /// Returns the number of a port under the service's name, and its destinations.
@@ -137,8 +163,11 @@ fn local_port(
     attempts: &BTreeMap<String, Attempt>,
     node: Option<IpAddr>,
 ) -> Option<(u16, LocalPort)> {
-    let (on_node, listener) = (*spec.ports.get(name)?, spec.group.listener(name));
-    let number = port.to.unwrap_or(on_node);
+    let node_port = *spec.ports.get(name)?;
+    let number = port.to.unwrap_or(node_port);
+
+    // Without a known listener, any task may have the port.
+    let listener = spec.group.listener(name);
     let candidates = || attempts.iter().filter(|(task, _)| listener.is_none_or(|listener| listener == *task));
     let is_on_node = |task: &String| spec.group.tasks.get(task).is_some_and(|task| uses_host_network(task));
     let addresses = if candidates().any(|(task, _)| is_on_node(task)) {
@@ -146,14 +175,16 @@ fn local_port(
             Some(address) => vec![address],
             None => unique([Ipv4Addr::LOCALHOST.into()].into_iter().chain(node)),
         };
-        hosts.into_iter().map(|host| SocketAddr::new(host, on_node)).collect()
+        hosts.into_iter().map(|host| SocketAddr::new(host, node_port)).collect()
     } else {
         let containers = candidates().flat_map(|(_, attempt)| attempt.addresses());
         unique(containers.map(|address| SocketAddr::new(address, number)))
     };
+
     Some((number, LocalPort { addresses, is_published: spec.group.is_published(name) }))
 }
 
+/// Removes duplicates, and keeps the order of the first occurrences.
 fn unique<T: Copy + Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut seen = BTreeSet::new();
     items.filter(|item| seen.insert(*item)).collect()

@@ -25,6 +25,13 @@ pub enum Resolution {
     NeedsCaller,
 }
 
+/// The group or slot that a label refers to.
+#[derive(Clone, Copy)]
+struct Match {
+    /// `None` if the label gives the caller no virtual address, for example that of a batch group.
+    address: Option<Ipv4Addr>,
+}
+
 /// Resolves a name, given as its labels in any case.
 ///
 /// `search_domain` is the domain that the caller's resolver appends before it tries a name by itself. Such a query
@@ -40,12 +47,14 @@ pub fn resolve(
     let lowercase = |label: &&[u8]| String::from_utf8_lossy(label).to_ascii_lowercase();
     let labels: Vec<String> = labels.iter().map(lowercase).collect();
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+
     let as_written = resolve_exactly(catalog, caller, &labels);
     let suffix: Option<Vec<&str>> = search_domain.map(|domain| domain.split('.').collect());
     let found = match suffix.and_then(|suffix| labels.strip_suffix(suffix.as_slice())) {
         Some(short) if as_written == Resolution::Foreign => resolve_exactly(catalog, caller, short),
         _ => as_written,
     };
+
     match (&found, caller) {
         (Resolution::Address(address), Some(caller)) if catalog.separates(caller, *address) => {
             Resolution::NoSuchName
@@ -58,60 +67,81 @@ fn resolve_exactly(catalog: &Catalog, caller: Option<&GroupKey>, labels: &[&str]
     if let Some(addresses) = caller.and_then(|caller| cluster_network::resolve(catalog, caller, labels)) {
         return if addresses.is_empty() { Resolution::NoSuchName } else { Resolution::Addresses(addresses) };
     }
+
     let found = match *labels {
         [name] => return resolve_bare(catalog, caller, name),
         [name, namespace, DOMAIN] => find_job(catalog, namespace, name),
         [name, job, namespace, DOMAIN] => find_group(catalog, &JobKey::new(namespace, job), name),
         _ => None,
     };
+    if let Some(Match { address: Some(address) }) = found {
+        return Resolution::Address(address);
+    }
+
     // An alias with dots is often also a public name, which stays resolvable where the alias does not apply.
-    let alias = || {
-        let caller = caller?;
-        find_alias(catalog, caller, &labels.join("."))?.filter(|address| !catalog.separates(caller, *address))
-    };
-    found.flatten().or_else(alias).map_or(Resolution::Foreign, Resolution::Address)
+    if let Some(caller) = caller
+        && let Some(Match { address: Some(address) }) = find_alias(catalog, caller, &labels.join("."))
+        && !catalog.separates(caller, address)
+    {
+        return Resolution::Address(address);
+    }
+    Resolution::Foreign
 }
 
+/// Resolves a name without dots: first within the caller's job, and then among the jobs of its namespace.
 fn resolve_bare(catalog: &Catalog, caller: Option<&GroupKey>, name: &str) -> Resolution {
-    let Some(caller @ GroupKey { job, .. }) = caller.filter(|caller| catalog.groups().contains_key(caller))
-    else {
+    let Some(caller) = caller.filter(|caller| catalog.groups().contains_key(caller)) else {
         return Resolution::NeedsCaller;
     };
-    if let Some(address) = find_group(catalog, job, name).or_else(|| find_alias(catalog, caller, name)) {
-        return address.map_or(Resolution::NoSuchName, Resolution::Address);
+
+    let in_own_job = find_group(catalog, &caller.job, name).or_else(|| find_alias(catalog, caller, name));
+    if let Some(found) = in_own_job {
+        return found.address.map_or(Resolution::NoSuchName, Resolution::Address);
     }
-    find_job(catalog, &job.namespace, name).flatten().map_or(Resolution::Foreign, Resolution::Address)
+
+    match find_job(catalog, &caller.job.namespace, name) {
+        Some(Match { address: Some(address) }) => Resolution::Address(address),
+        _ => Resolution::Foreign,
+    }
 }
 
 /// Looks up a container name in the caller's job. Docker forwards an alias, such as the Compose name `my_db`, if its
 /// container is on another node.
-fn find_alias(catalog: &Catalog, caller: &GroupKey, name: &str) -> Option<Option<Ipv4Addr>> {
+fn find_alias(catalog: &Catalog, caller: &GroupKey, name: &str) -> Option<Match> {
     let from_first = catalog.groups().range(GroupKey { job: caller.job.clone(), group: String::new() }..);
     let own_groups = from_first.take_while(|(key, _)| key.job == caller.job);
     let mut owners = own_groups
         .filter(|(_, entry)| entry.container_names.iter().any(|own| own.eq_ignore_ascii_case(name)));
     let (owner, entry) = owners.next()?;
+
     // The name of a container in the caller's own group means that allocation's container, and not any copy.
-    Some(entry.address.filter(|_| owner != caller && owners.next().is_none()))
+    let is_own = owner == caller;
+    let is_ambiguous = owners.next().is_some();
+    let address = if is_own || is_ambiguous { None } else { entry.address };
+    Some(Match { address })
 }
 
-fn find_group(catalog: &Catalog, job: &JobKey, label: &str) -> Option<Option<Ipv4Addr>> {
+fn find_group(catalog: &Catalog, job: &JobKey, label: &str) -> Option<Match> {
     find(label, |group| catalog.groups().get(&GroupKey { job: job.clone(), group: group.to_owned() }))
 }
 
-fn find_job(catalog: &Catalog, namespace: &str, label: &str) -> Option<Option<Ipv4Addr>> {
+/// Looks up the group that is named after its job.
+fn find_job(catalog: &Catalog, namespace: &str, label: &str) -> Option<Match> {
     let key = |name: &str| GroupKey { job: JobKey::new(namespace, name), group: name.to_owned() };
     find(label, |name| catalog.groups().get(&key(name)))
 }
 
-/// Looks up `NAME`, or else `NAME-SLOT`. The inner value is `None` for a group without an address.
-fn find<'c>(label: &str, entry: impl Fn(&str) -> Option<&'c GroupEntry>) -> Option<Option<Ipv4Addr>> {
+/// Looks up `NAME`, or else `NAME-SLOT`.
+fn find<'c>(label: &str, entry: impl Fn(&str) -> Option<&'c GroupEntry>) -> Option<Match> {
     if let Some(entry) = entry(label) {
-        return Some(entry.address);
+        return Some(Match { address: entry.address });
     }
+
     let (name, number) = label.rsplit_once('-')?;
+    // A slot has one spelling, so `00` and `+0` do not match.
     let slot = number.parse::<usize>().ok().filter(|slot| slot.to_string() == number)?;
-    entry(name)?.slots.get(slot).copied().map(Some)
+    let address = *entry(name)?.slots.get(slot)?;
+    Some(Match { address: Some(address) })
 }
 
 #[cfg(test)]

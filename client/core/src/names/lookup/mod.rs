@@ -1,4 +1,4 @@
-//! Selects the instances that a template's call of `service` returns, and bridges a passing loss of all of them.
+//! Selects the instances that a template's call of `service` returns, and keeps the last ones through a brief outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,18 +36,20 @@ impl<'a> Call<'a> {
     /// Returns the healthy instances of the service in the catalog, in a stable order.
     #[must_use]
     pub fn catalog_instances(self) -> Vec<Instance> {
-        let (name, mut instances) = (self.registered_name(), Vec::new());
+        let name = self.registered_name();
+        let mut instances = Vec::new();
         for (key, entry) in self.groups() {
             for (id, copy) in entry.copies.iter().filter(|(_, copy)| copy.is_eligible) {
                 let Some(node) = self.catalog.nodes().get(&copy.node).filter(|node| node.is_up) else {
                     continue;
                 };
+
                 for service in copy.services.iter().filter(|service| service.name == name) {
                     let origin = [(NAMESPACE, &key.job.namespace), (JOB, &key.job.name), (GROUP, &key.group)];
                     let origin = origin.map(|(key, value)| (key.to_owned(), value.clone()));
-                    let of_node = || node.address.trim_matches(['[', ']']).to_owned();
+                    let node_address = || node.address.trim_matches(['[', ']']).to_owned();
                     instances.push(Instance {
-                        address: service.address.map_or_else(of_node, |address| address.to_string()),
+                        address: service.address.map_or_else(node_address, |address| address.to_string()),
                         port: service.port,
                         id: id.to_string(),
                         node: node.name.clone(),
@@ -57,6 +59,7 @@ impl<'a> Call<'a> {
                 }
             }
         }
+
         instances.sort_unstable();
         instances
     }
@@ -66,32 +69,53 @@ impl<'a> Call<'a> {
     /// # Errors
     /// A message if the call cannot have a result until a job file changes.
     pub fn select(self, mut instances: Vec<Instance>) -> Result<Vec<Instance>, String> {
-        let (name, namespace) = (self.registered_name(), self.namespace());
-        let own = &self.caller.job.namespace;
-        let allows = |entry: &GroupEntry| namespace == own || entry.allow_from.contains(own);
-        let is_in_scope =
-            |meta: &BTreeMap<String, String>| match [NAMESPACE, JOB, GROUP].map(|key| meta.get(key)) {
-                [Some(of), Some(job), Some(group)] => {
-                    let key = GroupKey { job: JobKey::new(of, job), group: group.clone() };
-                    of == namespace && self.catalog.groups().get(&key).is_none_or(allows)
-                }
-                // Another tool has registered the instance, so it belongs to no namespace.
-                _ => namespace == own && name == self.query.name,
-            };
+        let name = self.registered_name();
         let tag = self.query.tag.as_ref();
-        instances.retain(|it| is_in_scope(&it.meta) && tag.is_none_or(|tag| it.tags.contains(tag)));
+        instances.retain(|instance| {
+            self.is_in_scope(instance, &name) && tag.is_none_or(|tag| instance.tags.contains(tag))
+        });
         if !instances.is_empty() {
             return Ok(instances);
         }
+
         let providers: Vec<_> =
             self.groups().filter(|(_, entry)| entry.service_names.contains(&name)).collect();
-        match providers.first() {
-            Some((GroupKey { job, group }, _)) if !providers.iter().any(|(_, entry)| allows(entry)) => Err(
-                format!("group `{group}` of job `{job}` does not list the namespace `{own}` in `allow_from`"),
-            ),
-            None if !self.query.is_optional => self.mistaken_group().map_or(Ok(instances), Err),
-            _ => Ok(instances),
+        if let Some((GroupKey { job, group }, _)) = providers.first()
+            && !providers.iter().any(|(_, entry)| self.is_allowed_by(entry))
+        {
+            let own = &self.caller.job.namespace;
+            return Err(format!(
+                "group `{group}` of job `{job}` does not list the namespace `{own}` in `allow_from`"
+            ));
         }
+        if providers.is_empty()
+            && !self.query.is_optional
+            && let Some(message) = self.mistaken_group()
+        {
+            return Err(message);
+        }
+        Ok(instances)
+    }
+
+    /// Returns whether the instance is in the requested namespace, and the caller may see it.
+    fn is_in_scope(self, instance: &Instance, registered_name: &str) -> bool {
+        let origin = [NAMESPACE, JOB, GROUP].map(|key| instance.meta.get(key));
+        let [Some(namespace), Some(job), Some(group)] = origin else {
+            // Another tool has registered the instance, so it belongs to no namespace.
+            return self.is_in_own_namespace() && registered_name == self.query.name;
+        };
+
+        let key = GroupKey { job: JobKey::new(namespace, job), group: group.clone() };
+        namespace == self.namespace()
+            && self.catalog.groups().get(&key).is_none_or(|entry| self.is_allowed_by(entry))
+    }
+
+    fn is_allowed_by(self, provider: &GroupEntry) -> bool {
+        self.is_in_own_namespace() || provider.allow_from.contains(&self.caller.job.namespace)
+    }
+
+    fn is_in_own_namespace(self) -> bool {
+        self.namespace() == self.caller.job.namespace
     }
 
     /// Returns an error message if the name is the bare name of another group.
@@ -101,6 +125,7 @@ impl<'a> Call<'a> {
             let is_near = key.job == self.caller.job || key.job.name == *name;
             key.group == *name && is_near && *key != self.caller && entry.address.is_some()
         })?;
+
         let prefix = name_in_namespace(self.namespace(), "");
         let alternative = match entry.service_names.first() {
             Some(other) => format!("call `service(\"{}\")`", other.strip_prefix(&prefix).unwrap_or(other)),
@@ -116,6 +141,7 @@ impl<'a> Call<'a> {
         self.query.namespace.as_ref().unwrap_or(&self.caller.job.namespace)
     }
 
+    /// Returns the groups of the requested namespace.
     fn groups(self) -> impl Iterator<Item = (&'a GroupKey, &'a GroupEntry)> {
         let first = GroupKey { job: JobKey::new(self.namespace(), ""), group: String::new() };
         self.catalog.groups().range(first..).take_while(move |(key, _)| key.job.namespace == self.namespace())
@@ -125,8 +151,16 @@ impl<'a> Call<'a> {
 /// Returns the services that have no instance and are not optional.
 #[must_use]
 pub fn lost(results: &LookupResults) -> BTreeSet<Lookup> {
-    let is_lost = |pair: &(&Lookup, &LookupResult)| matches!(pair, (Lookup::Service(query), LookupResult::Service(found)) if !query.is_optional && found.is_empty());
-    results.iter().filter(is_lost).map(|(lookup, _)| lookup.clone()).collect()
+    let mut lost = BTreeSet::new();
+    for (lookup, result) in results {
+        if let (Lookup::Service(query), LookupResult::Service(instances)) = (lookup, result)
+            && !query.is_optional
+            && instances.is_empty()
+        {
+            lost.insert(lookup.clone());
+        }
+    }
+    lost
 }
 
 /// Replaces the result of each [`lost`] service with its result in `last`, unless it is `expired`.
