@@ -10,7 +10,11 @@ use crate::state::{Alloc, State};
 
 /// Returns `None` for a revoked node, because the other nodes accept tunnels from every node in the catalog.
 pub(super) fn node_entry(state: &State, id: NodeId) -> Option<NodeEntry> {
-    let node = state.nodes.get(&id).filter(|_| !state.revoked.contains_key(&id.0))?;
+    if state.revoked.contains_key(&id.0) {
+        return None;
+    }
+
+    let node = state.nodes.get(&id)?;
     Some(NodeEntry {
         name: node.identity.name.clone(),
         address: node.identity.address.clone(),
@@ -24,7 +28,11 @@ pub(super) fn node_entry(state: &State, id: NodeId) -> Option<NodeEntry> {
 pub(super) fn group_entry(state: &State, key: &GroupKey) -> Option<GroupEntry> {
     let spec = state.jobs.get(&key.job).and_then(|record| record.spec(&key.group));
     let addresses = state.addresses.of_group(key);
-    (spec.is_some() || addresses.is_some()).then(|| GroupEntry {
+    if spec.is_none() && addresses.is_none() {
+        return None;
+    }
+
+    Some(GroupEntry {
         address: addresses.map(|(address, _)| address),
         slots: addresses.map(|(_, slots)| slots.to_vec()).unwrap_or_default(),
         container_names: spec.map(container_names).unwrap_or_default(),
@@ -48,7 +56,10 @@ fn cluster_networks(group: &Group) -> BTreeMap<String, BTreeSet<String>> {
             let Some(network) = group.networks.get(key).filter(|network| network.cluster) else { continue };
             let names =
                 endpoint.aliases.iter().chain(&container.aliases).chain([task]).chain(&container.hostname);
-            networks.entry(network.name.clone()).or_default().extend(names.map(|it| it.to_ascii_lowercase()));
+            networks
+                .entry(network.name.clone())
+                .or_default()
+                .extend(names.map(|name| name.to_ascii_lowercase()));
         }
     }
     networks
@@ -61,7 +72,8 @@ fn container_names(group: &Group) -> BTreeSet<String> {
         if container.networks.is_empty() && container.network != Network::Shared && !group.has_siblings() {
             continue;
         }
-        let aliases = container.networks.values().flat_map(|it| &it.aliases).chain(&container.aliases);
+        let aliases =
+            container.networks.values().flat_map(|endpoint| &endpoint.aliases).chain(&container.aliases);
         let all = aliases.chain([task]).chain(&container.name).chain(&container.hostname);
         names.extend(all.map(|name| name.to_ascii_lowercase()));
     }
@@ -78,23 +90,33 @@ pub fn copy_entry(state: &State, alloc: &Alloc) -> Option<CopyEntry> {
         return None;
     }
     let spec = record.spec_of(alloc).filter(|spec| !spec.kind.is_batch())?;
+
     let is_wanted = alloc.desired == Desired::Run && alloc.state != AllocState::Stopping && !alloc.is_held();
     // Scaling up during a blue/green deployment must not send connections to its canaries.
     let is_blue_green = || {
-        let own = record.version(alloc.version).and_then(|version| version.spec_version.get(&*alloc.group));
-        let same = record.versions.iter().filter(|version| version.spec_version.get(&*alloc.group) == own);
-        same.filter_map(|version| version.job.groups.get(&*alloc.group))
-            .any(|it| spec.update.canary >= it.count)
+        let own_spec =
+            record.version(alloc.version).and_then(|version| version.spec_version.get(&*alloc.group));
+        record
+            .versions
+            .iter()
+            .filter(|version| version.spec_version.get(&*alloc.group) == own_spec)
+            .filter_map(|version| version.job.groups.get(&*alloc.group))
+            .any(|group| spec.update.canary >= group.count)
     };
     let has_canary_tags = spec.services.iter().any(|service| !service.canary_tags.is_empty());
     let awaits_promotion = alloc.is_canary() && (is_blue_green() || has_canary_tags);
-    let services = spec.services.iter().filter(|_| is_wanted && !alloc.lost);
+
+    let services = if is_wanted && !alloc.lost {
+        spec.services.iter().filter_map(|service| service_entry(state, alloc, spec, service)).collect()
+    } else {
+        Vec::new()
+    };
     Some(CopyEntry {
         node: alloc.node,
         slot: alloc.index,
         is_eligible: is_wanted && !awaits_promotion,
         fault: fault_of(alloc),
-        services: services.filter_map(|service| service_entry(state, alloc, spec, service)).collect(),
+        services,
     })
 }
 
@@ -107,19 +129,16 @@ fn fault_of(alloc: &Alloc) -> Option<CopyFault> {
 
 /// Returns whether [`copy_entry`] reads the same values from two records of an allocation.
 pub(super) fn has_same_entry(old: &Alloc, new: &Alloc) -> bool {
-    let values = |it: &Alloc| {
-        (
-            it.state,
-            it.desired,
-            it.role,
-            it.lost,
-            it.version,
-            it.fails_requests(),
-            it.is_passing(),
-            it.awaited_since,
-        )
-    };
-    values(old) == values(new) && old.ports == new.ports && old.tasks == new.tasks
+    old.state == new.state
+        && old.desired == new.desired
+        && old.role == new.role
+        && old.lost == new.lost
+        && old.version == new.version
+        && old.fails_requests() == new.fails_requests()
+        && old.is_passing() == new.is_passing()
+        && old.awaited_since == new.awaited_since
+        && old.ports == new.ports
+        && old.tasks == new.tasks
 }
 
 /// Returns the entry of a service whose task runs and has passed its checks.
@@ -128,6 +147,7 @@ fn service_entry(state: &State, alloc: &Alloc, spec: &Group, service: &Service) 
     if task.phase != TaskPhase::Running || !task.health.as_ref().is_none_or(CheckResult::last_passed) {
         return None;
     }
+
     let mut port = match &service.port {
         Some(wanted) => alloc.host_ports(spec).into_iter().find(|(name, _)| name == wanted)?.1,
         None => 0,
@@ -136,16 +156,18 @@ fn service_entry(state: &State, alloc: &Alloc, spec: &Group, service: &Service) 
     if let Some(name) = service.port.as_ref().filter(|name| spec.is_route_only(name)) {
         // Only a virtual address leads to a port that is not published.
         let key = GroupKey { job: alloc.job.as_ref().clone(), group: alloc.group.to_string() };
-        let (of_group, slots) = state.addresses.of_group(&key)?;
-        address = Some(slots.get(alloc.index as usize).copied().unwrap_or(of_group).into());
+        let (group_address, slots) = state.addresses.of_group(&key)?;
+        address = Some(slots.get(alloc.index as usize).copied().unwrap_or(group_address).into());
         port = spec.listen_port(name, port);
     }
+
     let has_canary_tags = alloc.is_canary() && !service.canary_tags.is_empty();
+    let tags = if has_canary_tags { &service.canary_tags } else { &service.tags };
     Some(ServiceEntry {
         name: spec.service_name(&alloc.job, &alloc.group, service),
         address,
         port,
-        tags: if has_canary_tags { &service.canary_tags } else { &service.tags }.clone(),
+        tags: tags.clone(),
         meta: service.meta.clone(),
     })
 }
@@ -155,17 +177,22 @@ pub(super) fn unknown_copies(state: &State) -> impl Iterator<Item = (GroupKey, A
     let nodes = state.nodes.with_orphans().filter(|node| state.restored.is_some() && node.is_up());
     let unknown = nodes.flat_map(|node| node.unknown_allocs());
     unknown.filter(|unknown| state.allocs.get(unknown.id).is_none()).filter_map(|unknown| {
-        let (origin, node) = (unknown.origin, unknown.node);
+        let origin = unknown.origin;
+        let node = unknown.node;
         let group = GroupKey { job: origin.job.clone(), group: origin.group.clone() };
         state.addresses.of_group(&group)?;
+
         // Two copies of one slot must not share its connections, because they may have different data.
-        let occupant =
-            state.jobs.get(&origin.job).and_then(|it| state.occupant(it, &origin.group, origin.index));
+        let occupant = state
+            .jobs
+            .get(&origin.job)
+            .and_then(|record| state.occupant(record, &origin.group, origin.index));
         let is_superseded = occupant.is_some_and(|occupant| {
             occupant.is_passing()
-                && state.nodes.get(&occupant.node).is_some_and(|it| !state.awaits_report(it))
+                && state.nodes.get(&occupant.node).is_some_and(|host| !state.awaits_report(host))
         });
         let is_eligible = !is_superseded && !node.orphans_to_stop.contains(&unknown.id);
+
         let entry = CopyEntry {
             node: node.identity.id,
             slot: origin.index,

@@ -37,6 +37,7 @@ pub fn routes(state: &State) -> Vec<RouteEntry> {
     if let Some(route) = state.ingress.settings.ui_host.as_ref().map(Route::new) {
         all.push(RouteEntry { route, earlier_ports: Vec::new(), group: None, is_stopped: false });
     }
+
     for record in state.routed_jobs.iter().filter_map(|key| state.jobs.get(key)) {
         for (name, group) in &record.current().job.groups {
             all.extend(group.routes.iter().map(|route| RouteEntry {
@@ -47,6 +48,7 @@ pub fn routes(state: &State) -> Vec<RouteEntry> {
             }));
         }
     }
+
     if is_localhost(state) {
         move_to_localhost(&mut all);
     }
@@ -54,23 +56,29 @@ pub fn routes(state: &State) -> Vec<RouteEntry> {
     all
 }
 
-/// Only a route with the same rules counts, because the old port would otherwise lose its protection.
+/// Returns the names that the route's port had in earlier versions, newest first. Only a route with the same rules
+/// counts, because the old port would otherwise lose its protection.
 fn earlier_ports(record: &JobRecord, group: &str, route: &Route) -> Vec<String> {
-    let is_same = |old: &&Route| {
-        old.host == route.host
-            && **old
-                == Route {
-                    port: old.port.clone(),
-                    tls: old.tls.clone(),
-                    timeout: old.timeout,
-                    ..route.clone()
-                }
-    };
-    let groups = record.versions.iter().rev().filter_map(|version| version.job.groups.get(group));
-    let mut ports: Vec<&str> =
-        groups.filter_map(|it| it.route_port(it.routes.iter().find(is_same)?)).collect();
+    let mut ports: Vec<&str> = record
+        .versions
+        .iter()
+        .rev()
+        .filter_map(|version| version.job.groups.get(group))
+        .filter_map(|spec| spec.route_port(spec.routes.iter().find(|old| has_same_rules(old, route))?))
+        .collect();
     ports.dedup();
+
+    // The first port is that of the current version.
     ports.into_iter().skip(1).map(str::to_owned).collect()
+}
+
+/// Returns whether two routes differ at most in their port, TLS setting and timeout.
+fn has_same_rules(old: &Route, new: &Route) -> bool {
+    // Most routes differ in their host, which saves the clone.
+    if old.host != new.host {
+        return false;
+    }
+    *old == Route { port: old.port.clone(), tls: old.tls.clone(), timeout: old.timeout, ..new.clone() }
 }
 
 /// Turns `shop.example.com` into `shop.localhost`, or into `shop.example.com.localhost` if that is ambiguous.
@@ -90,45 +98,52 @@ fn move_to_localhost(entries: &mut [RouteEntry]) {
 /// Returns the configuration with encrypted values, and without the addresses of the servers.
 #[must_use]
 pub fn config(state: &State) -> Config {
-    let (ingress, routes) = (&state.ingress, routes(state));
-    let ordered = routes.iter().filter(|entry| entry.route.tls == RouteTls::Auto).filter_map(|entry| {
+    let ingress = &state.ingress;
+    let routes = routes(state);
+
+    let certificates = routes.iter().filter(|entry| entry.route.tls == RouteTls::Auto).filter_map(|entry| {
         let issued = ingress.certificates.get(&entry.route.host)?.issued.as_ref()?;
         Some((certificate_label(&entry.route.host), Value(issued.pem.sealed.clone())))
     });
-    let named =
+    let secret_names =
         routes.iter().flat_map(|entry| entry.route.secrets().filter_map(|name| Some((entry.job()?, name))));
-    let secrets = named.filter_map(|(job, name)| {
+    let secrets = secret_names.filter_map(|(job, name)| {
         let sealed = state.secrets.get(&job.namespace, name)?.resolve(LATEST)?.sealed.clone()?;
         Some((secret_label(&job.namespace, name), Value(sealed)))
     });
+
     Config {
         trusted_proxies: ingress.settings.trusted_proxies.clone(),
         access_log: ingress.settings.access_log,
         thumbprint: ingress.account.as_ref().map(|account| account.thumbprint.clone()),
         servers: Vec::new(),
-        values: ordered.chain(secrets).collect(),
+        values: certificates.chain(secrets).collect(),
         routes,
     }
 }
 
 /// Returns whether [`config`] may differ between two states. The cost is proportional to their differences.
 pub(super) fn may_differ(old: &State, new: &State) -> bool {
-    let mut jobs = new.jobs.changed_since(&old.jobs).filter_map(|(before, after)| before.zip(after));
+    let mut changed_jobs = new.jobs.changed_since(&old.jobs).filter_map(|(before, after)| before.zip(after));
     old.ingress != new.ingress
         || old.routed_jobs != new.routed_jobs
         || !old.secrets.all.ptr_eq(&new.secrets.all)
         || is_localhost(old) != is_localhost(new)
-        || jobs
+        || changed_jobs
             .any(|(before, after)| before.modified != after.modified && new.routed_jobs.contains(&*after.key))
 }
 
-/// Returns the hosts that need an order now. There are none while no ingress node could answer a challenge.
+/// Returns the hosts that need an ACME order now. There are none while no ingress node could answer a challenge.
 #[must_use]
 pub fn due_hosts(state: &State, now: Timestamp) -> BTreeSet<String> {
     if nodes(state).all(|node| ports(node).is_empty()) {
         return BTreeSet::new();
     }
-    let ordered =
-        routes(state).into_iter().filter(|entry| entry.route.tls == RouteTls::Auto && !entry.is_stopped);
-    ordered.map(|entry| entry.route.host).filter(|host| state.ingress.is_due(host, now)).collect()
+
+    routes(state)
+        .into_iter()
+        .filter(|entry| entry.route.tls == RouteTls::Auto && !entry.is_stopped)
+        .map(|entry| entry.route.host)
+        .filter(|host| state.ingress.is_due(host, now))
+        .collect()
 }

@@ -72,6 +72,7 @@ impl Rows {
         if self.is_reset_since(old) {
             return self.common.values().cloned().collect();
         }
+
         let removal = |key: Key| match key {
             Key::Range => None,
             Key::Node(id) => Some(Update::Node(id, None)),
@@ -116,68 +117,114 @@ impl Builder {
             *self = Self::default();
         }
         let old = std::mem::replace(&mut self.state, state.clone());
-        let mut examined = 0;
+
         self.put(Key::Range, Some(encode(&Update::Reset(state.settings.service_range))));
+        let mut examined = self.advance_nodes(&old, state);
+        examined += self.advance_groups(&old, state);
+
+        // An unknown allocation may have become known, so its old row must go before the new one is written.
+        for key in std::mem::take(&mut self.unknown) {
+            self.put(key, None);
+        }
+        examined += self.advance_changed_allocs(&old, state);
+        examined += self.advance_changed_jobs(&old, state);
+        examined += self.put_unknown_copies(state);
+
+        self.advance_ingress(&old, state);
+        examined
+    }
+
+    fn advance_nodes(&mut self, old: &State, state: &State) -> usize {
         let revoked = changed_keys(&old.revoked, &state.revoked).map(NodeId);
-        let access = revoked.chain(changed_keys(&old.enrolled_agents, &state.enrolled_agents));
-        for id in access.chain(state.nodes.changed_since(&old.nodes)) {
+        let enrolled = changed_keys(&old.enrolled_agents, &state.enrolled_agents);
+
+        let mut examined = 0;
+        for id in revoked.chain(enrolled).chain(state.nodes.changed_since(&old.nodes)) {
             let update = entries::node_entry(state, id).map(|entry| Update::Node(id, Some(entry)));
             self.put(Key::Node(id), update.as_ref().map(encode));
             examined += 1;
         }
-        for group in changed_groups(&old, state) {
-            let update = entries::group_entry(state, &group).map(|it| Update::Group(group.clone(), Some(it)));
+        examined
+    }
+
+    fn advance_groups(&mut self, old: &State, state: &State) -> usize {
+        let groups = changed_groups(old, state);
+        let examined = groups.len();
+        for group in groups {
+            let update =
+                entries::group_entry(state, &group).map(|entry| Update::Group(group.clone(), Some(entry)));
             self.put(Key::Group(group), update.as_ref().map(encode));
-            examined += 1;
         }
-        std::mem::take(&mut self.unknown).into_iter().for_each(|key| self.put(key, None));
+        examined
+    }
+
+    fn advance_changed_allocs(&mut self, old: &State, state: &State) -> usize {
+        let mut examined = 0;
         for (before, after) in state.allocs.changed_since(&old.allocs) {
             if before.zip(after).is_some_and(|(old, new)| entries::has_same_entry(old, new)) {
                 continue;
             }
+
             if let Some(alloc) = after.or(before) {
                 self.put_copy(group_of(alloc), alloc.id, after.and_then(|alloc| copy_entry(state, alloc)));
                 examined += 1;
             }
-            if let Some(lost) = after.and_then(|alloc| state.allocs.get(alloc.previous?)).filter(|it| it.lost)
-            {
+
+            // A lost allocation stays in the catalog until its replacement serves.
+            let previous = after.and_then(|alloc| state.allocs.get(alloc.previous?));
+            if let Some(lost) = previous.filter(|previous| previous.lost) {
                 self.put_copy(group_of(lost), lost.id, copy_entry(state, lost));
             }
         }
-        // The entry of a lost allocation or a canary also depends on the rest of its job.
+        examined
+    }
+
+    /// The entry of a lost allocation or a canary also depends on the rest of its job.
+    fn advance_changed_jobs(&mut self, old: &State, state: &State) -> usize {
+        let mut examined = 0;
         for record in state.jobs.changed_since(&old.jobs).filter_map(|(_, after)| after) {
-            let ids = record.lost.iter().map(|(_, _, id)| id);
-            let ids = ids.chain(record.replacements.values().flat_map(|slots| slots.values()));
-            for alloc in ids.filter_map(|id| state.allocs.get(*id)) {
+            let lost = record.lost.iter().map(|(_, _, id)| id);
+            let replacements = record.replacements.values().flat_map(|slots| slots.values());
+            for alloc in lost.chain(replacements).filter_map(|id| state.allocs.get(*id)) {
                 self.put_copy(group_of(alloc), alloc.id, copy_entry(state, alloc));
                 examined += 1;
             }
         }
+        examined
+    }
+
+    fn put_unknown_copies(&mut self, state: &State) -> usize {
+        let mut examined = 0;
         for (group, id, entry) in entries::unknown_copies(state) {
             self.unknown.push(Key::Copy(id, group.clone()));
             self.put_copy(group, id, Some(entry));
             examined += 1;
         }
-        self.advance_ingress(&old, state);
         examined
     }
 
+    /// Replaces only the values that differ, because [`Rows::is_clone_of`] compares pointers.
     fn advance_ingress(&mut self, old: &State, state: &State) {
         let nodes = ingress::nodes(state).map(|node| node.identity.id).collect();
         if *self.rows.ingress_nodes != nodes {
             self.rows.ingress_nodes = Arc::new(nodes);
         }
-        let config = ingress::may_differ(old, state).then(|| ingress::config(state));
-        if let Some(config) = config.filter(|config| *config != *self.rows.ingress) {
+
+        if !ingress::may_differ(old, state) {
+            return;
+        }
+        let config = ingress::config(state);
+        if config != *self.rows.ingress {
             self.rows.ingress = Arc::new(config);
         }
     }
 
     fn put_copy(&mut self, group: GroupKey, id: AllocId, entry: Option<CopyEntry>) {
-        let row = |entry| encode(&Update::Copy(group.clone(), id, Some(entry)));
-        let row = entry.map(|entry| match row(entry.clone()) {
-            full if full.len() <= LARGE_ROW_BYTES || self.bytes < LARGE_CATALOG_BYTES => full,
-            _ => row(CopyEntry { services: Vec::new(), ..entry }),
+        let encode_row = |entry| encode(&Update::Copy(group.clone(), id, Some(entry)));
+        let row = entry.map(|entry| {
+            let full = encode_row(entry.clone());
+            let fits = full.len() <= LARGE_ROW_BYTES || self.bytes < LARGE_CATALOG_BYTES;
+            if fits { full } else { encode_row(CopyEntry { services: Vec::new(), ..entry }) }
         });
         self.put(Key::Copy(id, group), row);
     }
@@ -187,6 +234,7 @@ impl Builder {
         if self.rows.common.get(&key).map(|old| &old[..]) == row.as_deref() {
             return;
         }
+
         self.bytes += row.as_ref().map_or(0, Vec::len);
         let old = match row {
             Some(row) => self.rows.common.insert(key, row.into()),
@@ -203,6 +251,7 @@ fn group_of(alloc: &Alloc) -> GroupKey {
 /// Returns the groups whose addresses have changed, and those of the jobs that have another specification.
 fn changed_groups(old: &State, new: &State) -> BTreeSet<GroupKey> {
     let mut groups: BTreeSet<GroupKey> = changed_keys(&old.addresses.groups, &new.addresses.groups).collect();
+
     let spec = |record: &JobRecord| Arc::as_ptr(&record.current().job);
     let jobs =
         new.jobs.changed_since(&old.jobs).filter(|(before, after)| before.map(spec) != after.map(spec));

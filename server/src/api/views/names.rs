@@ -14,36 +14,41 @@ use server_core::state::{Alloc, JobRecord, NodeRecord, State, list_some};
 /// Maximum number of nodes that one warning names, and of warnings of one kind.
 const MAX_LISTED: usize = 3;
 
+#[derive(Clone, Copy, Default)]
+struct CopyCounts {
+    /// The copies that get connections.
+    healthy: u32,
+    total: u32,
+}
+
 /// Lists the names of the jobs that `include` accepts.
 #[must_use]
-pub fn service_names(state: &State, include: impl Fn(&JobKey) -> bool, has_slots: bool) -> ServiceNameList {
+pub fn service_names(state: &State, include: impl Fn(&JobKey) -> bool, with_slots: bool) -> ServiceNameList {
     let mut items = Vec::new();
     for (_, record) in state.jobs.iter().filter(|(key, _)| include(key)) {
         for (group, mut name) in of_job(state, record) {
-            if has_slots {
+            if with_slots {
                 name.slots = slots(state, record, group);
             }
             items.push(name);
         }
     }
+
     let warnings = node_errors(up_nodes(state), true);
     ServiceNameList { items, next: None, revision: state.revision, warnings }
 }
 
 /// Returns the names of a job's groups, without their slots.
 pub(super) fn of_job<'r>(state: &State, record: &'r JobRecord) -> BTreeMap<&'r str, ServiceName> {
-    let mut counts: BTreeMap<&str, (u32, u32)> = BTreeMap::new();
-    for alloc in state.live_allocs(record).filter(|alloc| !alloc.lost) {
-        let Some(entry) = copy_entry(state, alloc) else { continue };
-        let has_names = state.nodes.get(&alloc.node).is_some_and(|node| provides_names(node));
-        let (healthy, copies) = counts.entry(&alloc.group).or_default();
-        *healthy += u32::from(entry.is_eligible && alloc.is_passing() && has_names);
-        *copies += 1;
-    }
+    let counts = count_copies(state, record);
     let name = |group: &str, spec: &Group| {
+        if spec.kind.is_batch() {
+            return None;
+        }
+
         let key = group_key(record, group);
-        let (address, _) = state.addresses.of_group(&key).filter(|_| !spec.kind.is_batch())?;
-        let (healthy, copies) = counts.get(group).copied().unwrap_or_default();
+        let (address, _) = state.addresses.of_group(&key)?;
+        let CopyCounts { healthy, total } = counts.get(group).copied().unwrap_or_default();
         let desired = if record.stopped { 0 } else { desired_slots(state, record, group).slots };
         Some(ServiceName {
             name: key.host_name(None),
@@ -54,15 +59,31 @@ pub(super) fn of_job<'r>(state: &State, record: &'r JobRecord) -> BTreeMap<&'r s
             ports: port_numbers(spec, |_| true),
             any_port: has_container_address(spec),
             healthy,
-            copies: copies.max(desired),
+            copies: total.max(desired),
             private: spec.access.private,
             published: port_numbers(spec, |name| spec.access.private && spec.is_published(name)),
             allow_from: spec.access.allow_from.clone(),
             slots: Vec::new(),
         })
     };
+
     let groups = record.current().job.groups.iter();
     groups.filter_map(|(group, spec)| Some((group.as_str(), name(group, spec)?))).collect()
+}
+
+fn count_copies<'s>(state: &'s State, record: &JobRecord) -> BTreeMap<&'s str, CopyCounts> {
+    let mut by_group: BTreeMap<&str, CopyCounts> = BTreeMap::new();
+    for alloc in state.live_allocs(record).filter(|alloc| !alloc.lost) {
+        let Some(entry) = copy_entry(state, alloc) else { continue };
+        let has_names = state.nodes.get(&alloc.node).is_some_and(|node| provides_names(node));
+
+        let counts = by_group.entry(&alloc.group).or_default();
+        counts.total += 1;
+        if entry.is_eligible && alloc.is_passing() && has_names {
+            counts.healthy += 1;
+        }
+    }
+    by_group
 }
 
 fn group_key(record: &JobRecord, group: &str) -> GroupKey {
@@ -85,16 +106,21 @@ fn is_destination(group: &Group) -> bool {
 }
 
 fn slots(state: &State, record: &JobRecord, group: &str) -> Vec<SlotName> {
-    let (key, job) = (group_key(record, group), &record.current().job);
+    let key = group_key(record, group);
+    let job = &record.current().job;
     let addresses = state.addresses.of_group(&key).map(|(_, slots)| slots).unwrap_or_default();
     let count = job.groups.get(group).filter(|spec| !spec.kind.is_per_node()).map_or(0, |spec| spec.count);
+
     let slot = |(index, address): (u32, &std::net::Ipv4Addr)| {
         let label = format!("{group}-{index}");
-        let owner = match group == job.key.name {
-            true => GroupKey { job: JobKey::new(&job.key.namespace, &label), group: label.clone() },
-            false => group_key(record, &label),
+        // A group or job that is named like the slot takes precedence.
+        let namesake = if group == job.key.name {
+            GroupKey { job: JobKey::new(&job.key.namespace, &label), group: label.clone() }
+        } else {
+            group_key(record, &label)
         };
-        let resolves = label.len() <= MAX_NAME_LEN && state.addresses.of_group(&owner).is_none();
+        let resolves = label.len() <= MAX_NAME_LEN && state.addresses.of_group(&namesake).is_none();
+
         let alloc = record.occupant_of(group, index).and_then(|id| state.allocs.get(id));
         let alloc = alloc.filter(|alloc| copy_entry(state, alloc).is_some());
         SlotName {
@@ -130,6 +156,7 @@ fn node_errors<'s>(nodes: impl Iterator<Item = &'s NodeRecord>, includes_turned_
             by_error.entry(error).or_default().insert(&identity.name);
         }
     }
+
     let describe = |(error, nodes): (&str, BTreeSet<&str>)| {
         format!("service names do not work on {}: {error}", list_some(&Vec::from_iter(nodes), MAX_LISTED))
     };
@@ -159,18 +186,38 @@ pub(super) fn problems(state: &State, record: &JobRecord) -> Vec<ExplanationLine
     if !texts.is_empty() && !are_useful(state) {
         texts.clear();
     }
-    texts.extend(long_slot_names(record).filter(|_| are_provided));
+    if are_provided {
+        texts.extend(long_slot_names(record));
+    }
+
     let mut lines: Vec<_> = texts.into_iter().map(|text| ExplanationLine::new(None, text)).collect();
-    let destinations = active().filter(|alloc| record.spec_of(alloc).is_some_and(is_destination));
-    let names: BTreeSet<_> = destinations.map(|alloc| state.node_name(alloc.node)).collect();
-    // The conditions of the job's own nodes are listed with their other conditions.
-    let own: BTreeSet<_> = active().map(|alloc| alloc.node).collect();
-    let others = up_nodes(state).filter(|node| !own.contains(&node.identity.id));
-    let conditions = others.flat_map(|node| node.monitored.iter().map(move |it| (&node.identity.name, it)));
-    let unreachable = conditions
-        .filter(|(_, it)| it.name.strip_prefix(UNREACHABLE_PREFIX).is_some_and(|node| names.contains(node)))
-        .map(|(node, it)| ExplanationLine::new(Some(it.since), it.down_message(node)));
-    lines.extend(unreachable.take(MAX_LISTED));
+    lines.extend(unreachable_from_other_nodes(state, record));
+    lines
+}
+
+/// Describes the other nodes that cannot reach a node with a copy of the job. The conditions of the job's own nodes
+/// are listed with their other conditions.
+fn unreachable_from_other_nodes(state: &State, record: &JobRecord) -> Vec<ExplanationLine> {
+    let active = || state.live_allocs(record).filter(|alloc| alloc.is_active());
+    let own_nodes: BTreeSet<_> = active().map(|alloc| alloc.node).collect();
+    let destinations: BTreeSet<_> = active()
+        .filter(|alloc| record.spec_of(alloc).is_some_and(is_destination))
+        .map(|alloc| state.node_name(alloc.node))
+        .collect();
+
+    let mut lines = Vec::new();
+    for node in up_nodes(state).filter(|node| !own_nodes.contains(&node.identity.id)) {
+        for condition in node.monitored.iter() {
+            let unreachable = condition.name.strip_prefix(UNREACHABLE_PREFIX);
+            if unreachable.is_some_and(|name| destinations.contains(name)) {
+                lines.push(ExplanationLine::new(
+                    Some(condition.since),
+                    condition.down_message(&node.identity.name),
+                ));
+            }
+        }
+    }
+    lines.truncate(MAX_LISTED);
     lines
 }
 
@@ -179,13 +226,14 @@ fn long_slot_names(record: &JobRecord) -> impl Iterator<Item = String> {
     let with_slots = groups.filter(|(_, spec)| !spec.kind.is_batch() && !spec.kind.is_per_node());
     with_slots.filter_map(|(group, spec)| {
         let label = format!("{group}-{}", spec.count.checked_sub(1)?);
-        (label.len() > MAX_NAME_LEN).then(|| {
-            format!(
+if label.len() <= MAX_NAME_LEN {
+return None;
+}
+Some(format!(
                 "the slot name `{label}` of {} does not resolve, because DNS allows only {MAX_NAME_LEN} characters; \
                  shorten the group's name",
-                group_name(&record.key.name, group)
-            )
-        })
+group_name(&record.key.name, group)
+))
     })
 }
 
