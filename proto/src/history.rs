@@ -65,7 +65,10 @@ impl<'a> TaskKey<'a> {
     /// Turns the key of one slot into that of all slots. The key of another subject stays the same.
     #[must_use]
     pub fn without_index(key: &str) -> &str {
-        key.rsplit_once(' ').filter(|_| key.starts_with("task ")).map_or(key, |(rest, _)| rest)
+        if !key.starts_with("task ") {
+            return key;
+        }
+        key.rsplit_once(' ').map_or(key, |(rest, _)| rest)
     }
 
     /// Returns `None` for the key of another subject.
@@ -85,8 +88,13 @@ impl<'a> TaskKey<'a> {
 impl fmt::Display for TaskKey<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         JobKey::new(&self.job.namespace, group_name(&self.job.name, self.group)).fmt(out)?;
-        self.index.map_or(Ok(()), |index| write!(out, ".{index}"))?;
-        if self.task == self.group { Ok(()) } else { write!(out, "/{}", self.task) }
+        if let Some(index) = self.index {
+            write!(out, ".{index}")?;
+        }
+        if self.task != self.group {
+            write!(out, "/{}", self.task)?;
+        }
+        Ok(())
     }
 }
 
@@ -119,6 +127,7 @@ impl UsageTotals {
         ] {
             *sum = sum.saturating_add(part);
         }
+
         for (peak, value) in [
             (&mut self.peak_cpu_millis, other.peak_cpu_millis),
             (&mut self.peak_kib, other.peak_kib),

@@ -122,9 +122,13 @@ impl Traffic {
     }
 
     pub fn add(&mut self, other: &Self) {
-        let sums = self.responses.iter_mut().chain(&mut self.latencies).chain([&mut self.total_micros]);
-        let counts = other.responses.iter().chain(&other.latencies).chain([&other.total_micros]);
-        sums.zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(*count));
+        let sums = self.responses.iter_mut().chain(&mut self.latencies);
+        let counts = other.responses.iter().chain(&other.latencies);
+        for (sum, count) in sums.zip(counts) {
+            *sum = sum.saturating_add(*count);
+        }
+
+        self.total_micros = self.total_micros.saturating_add(other.total_micros);
         self.unanswered = self.unanswered.saturating_add(other.unanswered);
         self.max_micros = self.max_micros.max(other.max_micros);
     }
@@ -132,6 +136,11 @@ impl Traffic {
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.responses.into_iter().fold(self.unanswered, u64::saturating_add)
+    }
+
+    #[must_use]
+    pub const fn client_errors(&self) -> u64 {
+        self.responses[3]
     }
 
     #[must_use]
@@ -146,7 +155,9 @@ pub struct TrafficByRoute(pub BTreeMap<String, Traffic>);
 
 impl TrafficByRoute {
     pub fn add(&mut self, other: &Self) {
-        other.0.iter().for_each(|(route, traffic)| self.0.entry(route.clone()).or_default().add(traffic));
+        for (route, traffic) in &other.0 {
+            self.0.entry(route.clone()).or_default().add(traffic);
+        }
     }
 }
 
@@ -155,14 +166,15 @@ impl TrafficByRoute {
 pub enum CopyState {
     /// The servers have lost the copy's node, but that node still offers the copy to its peers.
     Reachable,
-    /// It has just answered a request.
+    /// The copy has just answered a request.
     Serving,
     /// Requests have failed or are late, and the ingress has not confirmed a fault yet.
     Suspected,
     /// The ingress cannot reach the copy's node.
     Unreachable,
-    /// It answers with server errors.
+    /// The copy answers with server errors.
     Errors,
+    /// The copy accepts no connections, or gives no response in time.
     Unanswered,
 }
 

@@ -17,25 +17,33 @@ pub(super) const ATTRIBUTES: [&str; 2] = [NodeIdentity::INGRESS_PORTS, NodeIdent
 pub(super) async fn run(
     settings: Settings,
     supervise: impl Fn(Settings) -> Supervisor,
-    (node, catalog): (NodeState, SharedCatalog),
+    node: NodeState,
+    catalog: SharedCatalog,
     starting: oneshot::Sender<Infallible>,
 ) {
-    let (mut catalog, mut starting) = (catalog.watch(), Some(starting));
-    starting.take_if(|_| catalog.borrow().ingress().is_none());
+    let mut catalog = catalog.watch();
+    let mut starting = Some(starting);
+    if catalog.borrow().ingress().is_none() {
+        // There is no status to wait for.
+        drop(starting.take());
+    }
+
     // An agent without a catalog does not know whether a running process is still wanted.
     catalog.wait_for(|catalog| catalog.range().is_some()).await.ok();
+
     loop {
         if catalog.borrow().ingress().is_none() {
             end_processes(&settings.directory()).await;
             node.set_attribute(&ATTRIBUTES, None);
         }
         catalog.wait_for(|catalog| catalog.ingress().is_some()).await.ok();
+
         let supervisor = supervise(settings.clone());
         let mut status = supervisor.status();
         let publish = async {
             while status.changed().await.is_ok() {
                 node.set_attribute(&ATTRIBUTES, status.borrow_and_update().clone().map(attribute));
-                starting.take();
+                drop(starting.take());
             }
         };
         tokio::select! {
@@ -49,8 +57,9 @@ pub(super) async fn run(
 fn attribute(status: Status) -> (&'static str, String) {
     match status {
         Ok(settings) => {
-            let addresses = settings.ingress.iter().flat_map(|it| [Some(it.http), it.https]).flatten();
-            let ports: Vec<String> = addresses.map(|it| it.port().to_string()).collect();
+            let addresses =
+                settings.ingress.iter().flat_map(|ingress| [Some(ingress.http), ingress.https]).flatten();
+            let ports: Vec<String> = addresses.map(|address| address.port().to_string()).collect();
             (NodeIdentity::INGRESS_PORTS, ports.join(","))
         }
         Err(reason) => (NodeIdentity::INGRESS_ERROR, reason),

@@ -64,7 +64,7 @@ pub(super) async fn start(
         let settings = Settings { ingress: config.ingress, ..settings.clone() };
         let (starting, started) = oneshot::channel();
         let ingress =
-            super::ingress::run(settings, supervise.clone(), (node.clone(), tasks.catalog.clone()), starting);
+            super::ingress::run(settings, supervise.clone(), node.clone(), tasks.catalog.clone(), starting);
         tasks.tracker.spawn(cancel.clone().run_until_cancelled_owned(ingress));
         // After a timeout, the status follows with a second registration.
         tokio::time::timeout(STATUS_TIMEOUT, started).await.ok();

@@ -21,10 +21,12 @@ pub fn address<'h>(
         if !contains(trusted, client) {
             break;
         }
+
         let entry = str::from_utf8(entry).ok()?.trim();
         // Some load balancers add the port.
-        client =
-            entry.parse().or_else(|_| entry.parse::<SocketAddr>().map(|it| it.ip())).ok()?.to_canonical();
+        let parsed =
+            entry.parse::<IpAddr>().or_else(|_| entry.parse::<SocketAddr>().map(|socket| socket.ip()));
+        client = parsed.ok()?.to_canonical();
     }
     Some(client)
 }
@@ -32,6 +34,7 @@ pub fn address<'h>(
 /// Returns the address that the limits count a client under. One IPv6 client controls a whole /64.
 #[must_use]
 pub fn limit_key(address: IpAddr) -> IpAddr {
+    // An IPv4 address has no such prefix, so it stays unchanged.
     IpNet::new(address, 64).map_or(address, |network| network.network())
 }
 

@@ -27,7 +27,7 @@ impl<T: AsRef<Route>> Table<T> {
             hosts.entry(route.as_ref().host.clone()).or_default().push(route);
         }
         for routes in hosts.values_mut() {
-            routes.sort_by_key(|it| std::cmp::Reverse(it.as_ref().path.len()));
+            routes.sort_by_key(|route| std::cmp::Reverse(route.as_ref().path.len()));
         }
         Self(hosts)
     }
@@ -41,16 +41,21 @@ impl<T: AsRef<Route>> Table<T> {
     /// Returns the route with the longest matching path. `path` starts with a slash and has no query.
     pub fn find(&self, host: &str, path: &str) -> Result<&T, NoMatch> {
         let routes = self.of_host(host);
-        let index =
-            routes.iter().position(|it| is_below(path, it.as_ref().prefix())).ok_or(NoMatch::Unknown)?;
-        let found = &routes[index];
+        let found =
+            routes.iter().find(|route| is_below(path, route.as_ref().prefix())).ok_or(NoMatch::Unknown)?;
+        // No reading of the path can leave a route that has the whole host.
         if routes.len() == 1 && found.as_ref().path == "/" {
             return Ok(found);
         }
-        let others =
-            routes.iter().map(AsRef::as_ref).filter(|it| !is_below(found.as_ref().prefix(), it.prefix()));
+
+        // The found route overrides the routes above it, so only the rules of the others can be bypassed.
+        let others = routes
+            .iter()
+            .map(AsRef::as_ref)
+            .filter(|route| !is_below(found.as_ref().prefix(), route.prefix()));
         let protected = others.filter(|route| route.has_access_rules());
         let protected: Vec<String> = protected.filter_map(|route| simplify(route.prefix())).collect();
+
         let is_safe = |reading: &String| {
             simplify(reading).is_some_and(|path| !protected.iter().any(|prefix| may_mean(&path, prefix)))
         };
@@ -70,7 +75,8 @@ pub fn host_of(authority: &str) -> Option<String> {
 /// Returns the path and the query that a route forwards, or appends to its redirect.
 #[must_use]
 pub fn forwarded_target(route: &Route, target: &str) -> String {
-    let rest = target.strip_prefix(route.prefix()).filter(|_| route.strip_prefix).unwrap_or(target);
+    let rest =
+        if route.strip_prefix { target.strip_prefix(route.prefix()).unwrap_or(target) } else { target };
     if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") }
 }
 
@@ -88,10 +94,12 @@ fn decodings(path: &str) -> Vec<String> {
     if !path.contains(['%', ';']) {
         return vec![path.to_owned()];
     }
+
     let decode = |text: &String| Some(percent_decode_str(text).decode_utf8_lossy().into_owned());
     let bare: Vec<&str> = path.split('/').filter_map(|segment| segment.split(';').next()).collect();
     let readings = [path.to_owned(), bare.join("/")];
-    readings.into_iter().flat_map(|it| std::iter::successors(Some(it), decode).take(3)).collect()
+    // Each reading yields itself, and the results of the two rounds.
+    readings.into_iter().flat_map(|reading| std::iter::successors(Some(reading), decode).take(3)).collect()
 }
 
 /// Removes every difference that some application ignores. Returns `None` for a path that has a dot segment.
@@ -104,6 +112,7 @@ fn simplify(path: &str) -> Option<String> {
         match name {
             "" => {}
             "." | ".." => return None,
+            // Going through uppercase also folds letters such as `ſ` into their ASCII form.
             _ => simple.extend(["/", &name.trim_end_matches('.').to_uppercase().to_lowercase()]),
         }
     }

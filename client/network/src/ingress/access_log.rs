@@ -26,10 +26,17 @@ const PROBLEM_TIME: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct AccessLog {
     lines: SyncSender<Vec<u8>>,
-    last_loss: watch::Sender<Option<(Instant, String)>>,
+    last_loss: watch::Sender<Option<Loss>>,
 }
 
-/// It omits the query, which may contain credentials.
+/// A line that was not written.
+#[derive(Debug)]
+struct Loss {
+    at: Instant,
+    cause: String,
+}
+
+/// One line of the log. It omits the query, which may contain credentials.
 #[derive(Debug, Serialize)]
 pub(super) struct Entry {
     time: String,
@@ -51,7 +58,8 @@ pub(super) struct Entry {
 impl Entry {
     pub(super) fn new(head: &Parts, peer: &Peer, origin: Option<&Origin>) -> Self {
         let field = |text: &str| text.chars().take(MAX_FIELD_CHARS).collect();
-        let user_agent = head.headers.get(header::USER_AGENT).and_then(|it| it.to_str().ok());
+        let user_agent = head.headers.get(header::USER_AGENT).and_then(|value| value.to_str().ok());
+
         Self {
             time: proto::time::now().to_string(),
             client: origin.map_or(peer.address, |origin| origin.client),
@@ -73,12 +81,15 @@ impl AccessLog {
     pub fn open() -> io::Result<Self> {
         let [current, previous] =
             FILES.map(|name| File::options().create(true).read(true).append(true).mode(0o600).open(name));
-        let (files, (lines, queue)) = ([current?, previous?], sync_channel(QUEUE_LINES));
+        let files = [current?, previous?];
+
+        let (lines, queue) = sync_channel(QUEUE_LINES);
         let last_loss = watch::Sender::default();
         let log = Self { lines, last_loss: last_loss.clone() };
+
         std::thread::Builder::new().spawn(move || {
             while let Err(error) = write_lines(&queue, &files) {
-                last_loss.send_replace(Some((Instant::now(), error.to_string())));
+                last_loss.send_replace(Some(Loss { at: Instant::now(), cause: error.to_string() }));
             }
         })?;
         Ok(log)
@@ -86,30 +97,39 @@ impl AccessLog {
 
     pub(super) fn write(&self, entry: Entry, status: u16, latency: Duration) {
         let entry = Entry { status, latency_ms: latency.as_millis(), ..entry };
+        // Strings and numbers always serialize.
         let mut line = serde_json::to_vec(&entry).unwrap_or_default();
         line.push(b'\n');
+
         if self.lines.try_send(line).is_err() {
-            self.last_loss.send_replace(Some((Instant::now(), "the disk is too slow".to_owned())));
+            let loss = Loss { at: Instant::now(), cause: "the disk is too slow".to_owned() };
+            self.last_loss.send_replace(Some(loss));
         }
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        let (_, cause) = self.last_loss.borrow().clone().filter(|(at, _)| at.elapsed() < PROBLEM_TIME)?;
-        Some(format!("the access log of the ingress has lost lines: {cause}"))
+        let last_loss = self.last_loss.borrow();
+        let loss = last_loss.as_ref().filter(|loss| loss.at.elapsed() < PROBLEM_TIME)?;
+        Some(format!("the access log of the ingress has lost lines: {}", loss.cause))
     }
 }
 
+/// Writes the queued lines in batches, until a write fails or the log is dropped.
 fn write_lines(queue: &Receiver<Vec<u8>>, files: &[File; 2]) -> io::Result<()> {
     let [mut current, mut previous] = files.each_ref();
-    for mut lines in queue {
-        queue.try_iter().take(QUEUE_LINES).for_each(|line| lines.extend(line));
+    for mut batch in queue {
+        for line in queue.try_iter().take(QUEUE_LINES) {
+            batch.extend(line);
+        }
+
+        // The rotation copies, because the process can no longer rename or create files.
         if current.metadata()?.len() > MAX_FILE_BYTES {
             previous.set_len(0)?;
             current.rewind()?;
             io::copy(&mut current, &mut previous)?;
             current.set_len(0)?;
         }
-        current.write_all(&lines)?;
+        current.write_all(&batch)?;
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::body::{Upload, UploadError};
 use super::connection::BUFFER_BYTES;
-use super::outcome::Outcome;
+use super::outcome::{Delivery, Outcome};
 use super::routes::{ActiveRoute, Routes};
 use crate::peers::{HOLD_TIMEOUT, Order};
 use crate::proxy::limits::Throttle;
@@ -52,10 +52,15 @@ pub(super) struct Backends {
 #[derive(Default)]
 struct State {
     /// The idle connections, oldest first, for each ready copy. The key `None` is the web UI.
-    idle: BTreeMap<Option<AllocId>, Vec<(Instant, Connection)>>,
+    idle: BTreeMap<Option<AllocId>, Vec<IdleConnection>>,
     /// The groups without a ready copy, and the time since when they have had none.
     down_since: BTreeMap<GroupKey, Instant>,
     servers: Vec<String>,
+}
+
+struct IdleConnection {
+    since: Instant,
+    connection: Connection,
 }
 
 /// A connection carries one request at a time, even with HTTP/2.
@@ -70,32 +75,47 @@ pub(super) enum Sender {
     Http2(http2::SendRequest<Upload>),
 }
 
+/// The error contains the request if no part of it was written.
 type Sent = Result<Response<Incoming>, Box<TrySendError<Request<Upload>>>>;
 
 /// A connection in use. Dropping the lease makes it available again.
-pub(super) struct Lease(Arc<Backends>, Option<Connection>);
+pub(super) struct Lease {
+    backends: Arc<Backends>,
+    /// `None` only while the lease is dropped.
+    connection: Option<Connection>,
+}
 
 impl Backends {
     pub(super) fn new(proxy: Proxy, credentials: Option<Credentials>) -> Self {
         Self { proxy, credentials, state: Mutex::default(), failures: Throttle::default() }
     }
 
-    /// Closes the idle connections that are old or lead to a copy that is no longer ready.
+    /// Closes the idle connections that are old or lead to a copy that is no longer ready. Also updates the groups that
+    /// are down, and the addresses of the servers.
     pub(super) fn sweep(&self, routes: &Routes) {
-        let (mut ready, mut down) = (BTreeSet::from([None]), BTreeSet::new());
+        // The web UI always counts as ready.
+        let mut ready = BTreeSet::from([None]);
+        let mut down = BTreeSet::new();
         let running = routes.iter().filter(|route| !route.is_stopped);
         for target in running.filter_map(|route| route.target.as_ref()) {
             let candidates = self.proxy.peers().candidates(target);
-            down.extend(candidates.is_empty().then_some(&target.group));
+            if candidates.is_empty() {
+                down.insert(&target.group);
+            }
             ready.extend(candidates.iter().map(|candidate| Some(candidate.alloc)));
         }
-        let (mut state, now) = (self.state.lock(), Instant::now());
+
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let since = |group: &GroupKey| (group.clone(), state.down_since.get(group).copied().unwrap_or(now));
         state.down_since = down.into_iter().map(since).collect();
+
+        // Only a copy with an entry can get idle connections, so each ready copy needs one.
         state.idle.retain(|alloc, _| ready.contains(alloc));
         for alloc in ready {
-            state.idle.entry(alloc).or_default().retain(|(since, _)| now - *since < IDLE_TIMEOUT);
+            state.idle.entry(alloc).or_default().retain(|idle| now - idle.since < IDLE_TIMEOUT);
         }
+
         state.servers.clone_from(&routes.config.servers);
     }
 
@@ -111,39 +131,58 @@ impl Backends {
         mut request: Request<Upload>,
         outcome: &mut Outcome<'_>,
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
-        let (started, version) = (Instant::now(), request.version());
+        let started = Instant::now();
+        let version = request.version();
         let is_repeatable = request.method().is_safe() && request.body().is_end_stream();
         let mut max_idle = if is_repeatable { IDLE_TIMEOUT } else { SAFE_IDLE_TIME };
+
         loop {
             let turn = route.target.as_ref().map_or(0, |target| self.proxy.peers().next_turn(target));
             let order = Order { turn, ejected: Some(route.health().ejected(boottime())) };
             let reused = self.take_idle(route, version, &order, max_idle);
-            let copy = (is_repeatable && reused.is_some()).then(|| without_body(&request));
+            let may_need_repeat = is_repeatable && reused.is_some();
+            let duplicate = may_need_repeat.then(|| without_body(&request));
             let mut connection = match reused {
                 Some(connection) => connection,
                 None => Box::pin(self.wait_for_copy(route, version, &order, started, outcome)).await?,
             };
 
-            outcome.copy = connection.alloc.map(|alloc| (alloc, Instant::now()));
+            outcome.delivery = connection.alloc.map(|alloc| Delivery { alloc, sent_at: Instant::now() });
             let mut failure = match self.exchange(route, &mut connection.sender, request, outcome).await? {
-                Ok(response) => return Ok((response, Lease(self.clone(), Some(connection)))),
+                Ok(response) => {
+                    return Ok((response, Lease { backends: self.clone(), connection: Some(connection) }));
+                }
                 Err(failure) => failure,
             };
-            let Some(again) = failure.take_message().or(copy) else {
-                let error = failure.into_error();
-                if error.source().is_some_and(|cause| cause.is::<UploadError>()) {
-                    outcome.error = Some(UploadError.to_string());
-                    return Err(StatusCode::BAD_REQUEST);
-                }
-                self.report(route, format!("got no response: {error}"), outcome);
-                return Err(StatusCode::BAD_GATEWAY);
+            let Some(next_request) = failure.take_message().or(duplicate) else {
+                return Err(self.report_failure(route, &failure.into_error(), outcome));
             };
-            if max_idle.is_zero() {
+
+            // Retries use new connections. The first one starts at once, because an idle connection may just have ended.
+            let has_retried = max_idle.is_zero();
+            if has_retried {
                 sleep(RETRY_DELAY).await;
             }
-            outcome.copy = None;
-            (request, max_idle) = (again, Duration::ZERO);
+            outcome.delivery = None;
+            request = next_request;
+            max_idle = Duration::ZERO;
         }
+    }
+
+    /// Records why a request has failed for good, and returns the status for its client.
+    fn report_failure(
+        &self,
+        route: &ActiveRoute,
+        error: &hyper::Error,
+        outcome: &mut Outcome<'_>,
+    ) -> StatusCode {
+        if error.source().is_some_and(|cause| cause.is::<UploadError>()) {
+            outcome.error = Some(UploadError.to_string());
+            return StatusCode::BAD_REQUEST;
+        }
+
+        self.report(route, format!("got no response: {error}"), outcome);
+        StatusCode::BAD_GATEWAY
     }
 
     /// Sends a request, and waits for the header of its response until the route's timeout.
@@ -154,8 +193,11 @@ impl Backends {
         request: Request<Upload>,
         outcome: &mut Outcome<'_>,
     ) -> Result<Sent, StatusCode> {
-        let (sent_at, progress) = (Instant::now(), request.body().progress.clone());
-        let limit = route.spec.timeout.or((!request.body().may_pause).then_some(Route::DEFAULT_TIMEOUT));
+        let sent_at = Instant::now();
+        let progress = request.body().progress.clone();
+        let default_limit = if request.body().may_pause { None } else { Some(Route::DEFAULT_TIMEOUT) };
+        let limit = route.spec.timeout.or(default_limit);
+
         let mut response = pin!(sender.send(request));
         if let Ok(result) = timeout_at(sent_at + SUSPECT_AFTER, &mut response).await {
             return Ok(result);
@@ -163,7 +205,12 @@ impl Backends {
 
         outcome.suspect();
         let Some(limit) = limit else { return Ok(response.await) };
-        let waited = || progress.as_ref().map_or(sent_at, |it| it.delivered_at().max(sent_at)).elapsed();
+
+        // The time in which the backend waits for the client's body does not count.
+        let waited = || match &progress {
+            Some(progress) => progress.delivered_at().max(sent_at).elapsed(),
+            None => sent_at.elapsed(),
+        };
         while let Some(left) = limit.checked_sub(waited()) {
             if let Ok(result) = timeout(left, &mut response).await {
                 return Ok(result);
@@ -179,6 +226,7 @@ impl Backends {
         outcome.error = Some(problem);
     }
 
+    /// Returns the newest suitable connection to the copy whose turn it is, unless it has been idle for `max_idle`.
     fn take_idle(
         &self,
         route: &ActiveRoute,
@@ -190,20 +238,30 @@ impl Backends {
             Some(target) => Some(self.proxy.peers().choose(target, &[], order)?.0.alloc),
             None => None,
         };
+
         let mut state = self.state.lock();
-        let idle = state.idle.get_mut(&alloc)?;
-        let index =
-            idle.iter().rposition(|(_, it)| it.port == route.spec.port && it.sender.accepts(version))?;
-        (idle[index].0.elapsed() < max_idle).then(|| idle.remove(index).1)
+        let connections = state.idle.get_mut(&alloc)?;
+        let index = connections.iter().rposition(|idle| {
+            idle.connection.port == route.spec.port && idle.connection.sender.accepts(version)
+        })?;
+        if connections[index].since.elapsed() >= max_idle {
+            return None;
+        }
+        Some(connections.remove(index).connection)
     }
 
+    /// Keeps a connection for later requests, or closes it if its copy is no longer ready or has enough.
     fn put_idle(&self, connection: Connection) {
         let mut state = self.state.lock();
-        if let Some(idle) = state.idle.get_mut(&connection.alloc).filter(|it| it.len() < MAX_IDLE_PER_COPY) {
-            idle.push((Instant::now(), connection));
+        if let Some(connections) = state.idle.get_mut(&connection.alloc)
+            && connections.len() < MAX_IDLE_PER_COPY
+        {
+            connections.push(IdleConnection { since: Instant::now(), connection });
         }
     }
 
+    /// Tries to connect until [`HOLD_TIMEOUT`] after the start of the request or of the group's outage, whichever
+    /// is earlier. During a long outage, requests therefore fail at once.
     async fn wait_for_copy(
         &self,
         route: &ActiveRoute,
@@ -215,6 +273,7 @@ impl Backends {
         let down_since =
             route.target.as_ref().and_then(|target| self.state.lock().down_since.get(&target.group).copied());
         let deadline = down_since.unwrap_or(started).min(started) + HOLD_TIMEOUT;
+
         let mut cause = io::Error::other("no copy is ready");
         while Instant::now() < deadline {
             match timeout_at(deadline, self.connect(route, version, order)).await {
@@ -225,6 +284,7 @@ impl Backends {
             outcome.suspect();
             sleep(RETRY_DELAY).await;
         }
+
         self.report(route, format!("is unavailable: {cause}"), outcome);
         Err(StatusCode::SERVICE_UNAVAILABLE)
     }
@@ -242,19 +302,26 @@ impl Backends {
 
     /// Connects to the server that answers first.
     async fn connect_to_server(&self) -> io::Result<Sender> {
-        let dials: Vec<_> =
-            self.state.lock().servers.iter().map(|it| Box::pin(TcpStream::connect(it.clone()))).collect();
+        let dials: Vec<_> = self
+            .state
+            .lock()
+            .servers
+            .iter()
+            .map(|server| Box::pin(TcpStream::connect(server.clone())))
+            .collect();
         if dials.is_empty() {
             return Err(io::Error::other("no server is known"));
         }
+
         let (socket, _) = within(SETUP_TIMEOUT, futures::future::select_ok(dials)).await?;
         tunnel::prepare(&socket)?;
+
         let Some(credentials) = &self.credentials else {
             return Sender::open(socket, Version::HTTP_2).await;
         };
         // With the node's certificate, every visitor would have the rights of the node.
-        let anonymous =
-            Credentials::for_client(Trust::from_pem(&credentials.trust_pem()).map_err(io::Error::other)?);
+        let trust = Trust::from_pem(&credentials.trust_pem()).map_err(io::Error::other)?;
+        let anonymous = Credentials::for_client(trust);
         let stream = anonymous.connector(ExpectedServer::default()).connect(socket).await?;
         Sender::open(stream, Version::HTTP_2).await
     }
@@ -272,6 +339,7 @@ impl Sender {
             tokio::spawn(driver);
             return Ok(Self::Http2(sender));
         }
+
         let handshake =
             http1::Builder::new().max_buf_size(BUFFER_BYTES).title_case_headers(true).handshake(stream).await;
         let (sender, driver) = handshake.map_err(io::Error::other)?;
@@ -296,11 +364,15 @@ impl Sender {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Some(mut connection) = self.1.take() else { return };
-        if !matches!(&connection.sender, Sender::Http1(sender) if !sender.is_ready()) {
-            return self.0.put_idle(connection);
+        let Some(mut connection) = self.connection.take() else { return };
+        let is_busy = matches!(&connection.sender, Sender::Http1(sender) if !sender.is_ready());
+        if !is_busy {
+            self.backends.put_idle(connection);
+            return;
         }
-        let backends = self.0.clone();
+
+        // An HTTP/1.1 connection is reusable only after its task has finished the exchange.
+        let backends = self.backends.clone();
         tokio::spawn(async move {
             if let Sender::Http1(sender) = &mut connection.sender
                 && sender.ready().await.is_ok()
@@ -312,8 +384,10 @@ impl Drop for Lease {
 }
 
 fn without_body(request: &Request<Upload>) -> Request<Upload> {
-    let mut copy = Request::new(Upload::default());
-    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
-    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
-    copy
+    let mut duplicate = Request::new(Upload::default());
+    *duplicate.method_mut() = request.method().clone();
+    *duplicate.uri_mut() = request.uri().clone();
+    *duplicate.version_mut() = request.version();
+    *duplicate.headers_mut() = request.headers().clone();
+    duplicate
 }

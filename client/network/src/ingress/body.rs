@@ -29,17 +29,20 @@ pub(super) struct Upload {
     body: Option<Incoming>,
     /// For gRPC, whose streams can be silent for hours.
     pub(super) may_pause: bool,
-    pause: Option<Pin<Box<Sleep>>>,
+    /// Runs while the client sends nothing.
+    idle_timer: Option<Pin<Box<Sleep>>>,
     /// `None` without a body.
     pub(super) progress: Option<Arc<Progress>>,
 }
 
-/// Tells a slow client from a backend that does not read or answer.
+/// Distinguishes a slow client from a backend that does not read or answer. It holds the time at which the backend
+/// got the latest part of the body, or `None` while the backend waits for the client.
 #[derive(Debug)]
 pub(super) struct Progress(Mutex<Option<Instant>>);
 
 impl Progress {
-    /// Returns since when the backend has had all that it has asked for. That is now while it waits for the client.
+    /// Returns the time since which the backend has had all the data that it has asked for. While the backend waits
+    /// for the client, that is the current time.
     pub(super) fn delivered_at(&self) -> Instant {
         self.0.lock().unwrap_or_else(Instant::now)
     }
@@ -52,8 +55,12 @@ pub(super) struct UploadError;
 
 /// The body of a response.
 pub(super) enum Reply {
+    /// A page of the ingress itself. `None` if it is empty or has been sent.
     Own(Option<Bytes>),
-    Forwarded { body: Incoming, exchange: Box<Exchange> },
+    Forwarded {
+        body: Incoming,
+        exchange: Box<Exchange>,
+    },
 }
 
 /// The resources that a request holds until its response has ended.
@@ -61,26 +68,37 @@ pub(super) struct Exchange {
     pub(super) _lease: Lease,
     pub(super) _permits: [Permit; 2],
     pub(super) _peer: Arc<Peer>,
+    /// The route and the copy that send the response. `None` for the web UI.
     pub(super) source: Option<(ActiveRoute, AllocId)>,
 }
 
 impl Upload {
     pub(super) fn new(body: Incoming) -> Self {
-        let body = Some(body).filter(|body| !body.is_end_stream());
-        let progress = body.is_some().then(|| Arc::new(Progress(Mutex::new(Some(Instant::now())))));
-        Self { body, may_pause: false, pause: None, progress }
+        if body.is_end_stream() {
+            return Self::default();
+        }
+
+        let progress = Arc::new(Progress(Mutex::new(Some(Instant::now()))));
+        Self { body: Some(body), may_pause: false, idle_timer: None, progress: Some(progress) }
     }
 }
 
-/// A client whose upload is reset reports that as an error, and never shows the 401 or 413 that it has received.
+/// Reads the rest of an unfinished upload. A client whose upload is reset reports that as an error, and never shows
+/// the 401 or 413 that it has received.
 impl Drop for Upload {
     fn drop(&mut self) {
-        if let Some(mut body) = self.body.take().filter(|body| !body.is_end_stream() && !self.may_pause) {
-            tokio::spawn(timeout(LINGER_TIMEOUT, async move {
-                while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
-            }));
+        if let Some(body) = self.body.take()
+            && !body.is_end_stream()
+            && !self.may_pause
+        {
+            tokio::spawn(timeout(LINGER_TIMEOUT, discard(body)));
         }
     }
+}
+
+/// Reads a body until it ends or fails.
+pub(super) async fn discard(mut body: Incoming) {
+    while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
 }
 
 impl Body for Upload {
@@ -97,10 +115,12 @@ impl Body for Upload {
             *progress.0.lock() = frame.is_ready().then(Instant::now);
         }
         if frame.is_ready() || self.may_pause {
-            self.pause = None;
+            self.idle_timer = None;
             return frame.map_err(|_| UploadError);
         }
-        ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(UPLOAD_IDLE_TIMEOUT))).as_mut().poll(context));
+
+        let idle_timer = self.idle_timer.get_or_insert_with(|| Box::pin(sleep(UPLOAD_IDLE_TIMEOUT)));
+        ready!(idle_timer.as_mut().poll(context));
         Poll::Ready(Some(Err(UploadError)))
     }
 
@@ -113,7 +133,8 @@ impl Body for Upload {
     }
 }
 
-/// A copy can also hang after the header. Without a length, that looks like a stream.
+/// Suspects the copy if a response of a known length is unfinished, because a copy can also hang after the header.
+/// Without a length, a hang cannot be distinguished from a stream.
 impl Drop for Reply {
     fn drop(&mut self) {
         if let Self::Forwarded { body, exchange } = self

@@ -45,6 +45,25 @@ pub(super) struct Peer {
     was_active: AtomicBool,
 }
 
+impl Peer {
+    pub(super) fn new(address: IpAddr, is_tls: bool) -> Self {
+        Self { address, is_tls, was_active: AtomicBool::new(false) }
+    }
+
+    fn has_requests(self: &Arc<Self>) -> bool {
+        // The first reference is that of the connection.
+        Arc::strong_count(self) > 1
+    }
+
+    /// Starts a new period of the check for idleness. Returns whether the last one had no request.
+    fn end_period(self: &Arc<Self>) -> bool {
+        let is_busy = self.has_requests();
+        // A request that is still in progress also counts for the new period.
+        let was_active = self.was_active.swap(is_busy, Ordering::Relaxed);
+        !was_active && !is_busy
+    }
+}
+
 impl Ingress {
     pub(super) async fn accept(
         self: &Arc<Self>,
@@ -56,8 +75,8 @@ impl Ingress {
                 sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
-            let peer =
-                Peer { address: from.ip().to_canonical(), is_tls: tls.is_some(), was_active: false.into() };
+
+            let peer = Peer::new(from.ip().to_canonical(), tls.is_some());
             let ticket = self.connections.enter(limit_key(peer.address));
             self.tasks.spawn(ticket.wait(self.clone().serve_socket(socket, peer, tls.clone())));
         }
@@ -73,8 +92,10 @@ impl Ingress {
         sockopt::set_socket_keepalive(&socket, true)?;
         sockopt::set_tcp_keepidle(&socket, KEEPALIVE_IDLE)?;
         sockopt::set_tcp_user_timeout(&socket, STALL_TIMEOUT.as_millis() as u32)?;
+
         // A silent connection gets no buffers.
         within(FIRST_REQUEST_TIMEOUT, socket.readable()).await?;
+
         match tls {
             None => Box::pin(self.serve_http(socket, Arc::new(peer))).await,
             Some(tls) => {
@@ -85,6 +106,7 @@ impl Ingress {
         Ok(())
     }
 
+    /// Answers the requests of a connection until it ends or is idle.
     async fn serve_http(
         self: &Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -97,20 +119,23 @@ impl Ingress {
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(BUFFER_BYTES as u32)
             .max_send_buf_size(BUFFER_BYTES);
+
         let service = service_fn(|request| {
             peer.was_active.store(true, Ordering::Relaxed);
             Box::pin(self.clone().respond(request, peer.clone()))
         });
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+
         let mut period = FIRST_REQUEST_TIMEOUT;
         while timeout(period, connection.as_mut()).await.is_err() {
-            let is_busy = Arc::strong_count(&peer) > 1;
-            if !peer.was_active.swap(is_busy, Ordering::Relaxed) && !is_busy {
+            if peer.end_period() {
                 connection.as_mut().graceful_shutdown();
                 // A request may have arrived at the last moment.
-                while timeout(CLOSE_TIMEOUT, connection.as_mut()).await.is_err()
-                    && Arc::strong_count(&peer) > 1
-                {}
+                while timeout(CLOSE_TIMEOUT, connection.as_mut()).await.is_err() {
+                    if !peer.has_requests() {
+                        break;
+                    }
+                }
                 return;
             }
             period = IDLE_PERIOD;

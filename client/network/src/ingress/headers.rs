@@ -15,6 +15,9 @@ use proto::model::Route;
 use super::body::Upload;
 use super::connection::Peer;
 
+pub(super) const HTTP_PORT: u16 = 80;
+pub(super) const HTTPS_PORT: u16 = 443;
+
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
@@ -61,16 +64,25 @@ impl Origin {
             && head.uri.path().starts_with('/')
             && [header::HOST, header::TRANSFER_ENCODING].into_iter().all(|name| all(name).count() <= 1)
             && all(header::TRANSFER_ENCODING).all(|coding| coding.eq_ignore_ascii_case(b"chunked"));
+        if !is_plain {
+            return None;
+        }
+
         let authority: HeaderValue = match head.uri.authority() {
             Some(authority) => authority.as_str().parse().ok()?,
             None => head.headers.get(header::HOST)?.clone(),
         };
-        let text = authority.to_str().ok().filter(|_| is_plain)?;
+        let text = authority.to_str().ok()?;
+
         let is_from_trusted_proxy = client::contains(trusted, peer.address);
-        let scheme = tokens(&head.headers, FORWARDED_PROTO).next().filter(|_| is_from_trusted_proxy);
+        let is_https = match tokens(&head.headers, FORWARDED_PROTO).next() {
+            Some(scheme) if is_from_trusted_proxy => scheme.eq_ignore_ascii_case("https") || scheme == "wss",
+            _ => peer.is_tls,
+        };
+
         Some(Self {
             client: client::address(peer.address, all(FORWARDED_FOR), trusted)?,
-            is_https: scheme.map_or(peer.is_tls, |it| it.eq_ignore_ascii_case("https") || it == "wss"),
+            is_https,
             host: host_of(text)?,
             port: text.split_once(':').and_then(|(_, port)| port.parse().ok()),
             authority,
@@ -83,11 +95,12 @@ impl Protocol {
     /// Other upgrades than to WebSocket are not forwarded, because one to `h2c` would bypass the rules of all routes.
     pub(super) fn of(head: &Parts) -> Self {
         let content_type = tokens(&head.headers, header::CONTENT_TYPE).next().unwrap_or_default();
-        let has = |name, token: &str| tokens(&head.headers, name).any(|it| it.eq_ignore_ascii_case(token));
+        let is_grpc = content_type.split(['+', ';']).next() == Some("application/grpc");
+        let has =
+            |name, wanted: &str| tokens(&head.headers, name).any(|token| token.eq_ignore_ascii_case(wanted));
+
         match head.version {
-            Version::HTTP_2 if content_type.split(['+', ';']).next() == Some("application/grpc") => {
-                Self::Http2
-            }
+            Version::HTTP_2 if is_grpc => Self::Http2,
             Version::HTTP_11 if has(header::UPGRADE, "websocket") && has(header::CONNECTION, "upgrade") => {
                 Self::WebSocket
             }
@@ -110,6 +123,7 @@ pub(super) fn forwarded(
     add_origin(headers, origin, route)?;
     // The ingress itself sends `100 Continue` when the backend reads the body.
     headers.remove(header::EXPECT);
+
     let target = forwarded_target(route, head.uri.path_and_query()?.as_str());
     if protocol == Protocol::Http2 {
         headers.remove(header::HOST);
@@ -118,35 +132,56 @@ pub(super) fn forwarded(
         head.version = Version::HTTP_2;
         return Some(Request::from_parts(head, body));
     }
+
     headers.insert(header::HOST, origin.authority.clone());
-    // The framing follows from the body as it was parsed, never from the client's header.
-    let had_length = headers.remove(header::CONTENT_LENGTH).is_some();
-    match body.size_hint().exact() {
-        Some(0) if !had_length => None,
-        Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
-        None => headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
-    };
+    set_framing(headers, &body);
     // Trailers could add the headers that were removed above.
     headers.remove(header::TRAILER);
-    // HTTP/2 clients split this header, but HTTP/1.1 allows only one (RFC 9113, section 8.2.3).
-    let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if cookies.len() > 1 {
-        headers.insert(header::COOKIE, cookies.join(&b"; "[..]).try_into().ok()?);
-    }
+    join_cookies(headers)?;
     if protocol == Protocol::WebSocket {
         add_upgrade(headers);
     }
-    (head.uri, head.version) = (target.try_into().ok()?, Version::HTTP_11);
+
+    head.uri = target.try_into().ok()?;
+    head.version = Version::HTTP_11;
     Some(Request::from_parts(head, body))
 }
 
+/// Derives the HTTP/1.1 framing from the body as it was parsed, never from the client's header.
+fn set_framing(headers: &mut HeaderMap, body: &Upload) {
+    let had_length = headers.remove(header::CONTENT_LENGTH).is_some();
+    match body.size_hint().exact() {
+        Some(0) if !had_length => {}
+        Some(length) => {
+            headers.insert(header::CONTENT_LENGTH, length.into());
+        }
+        None => {
+            headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+    }
+}
+
+/// HTTP/2 clients split the `Cookie` header, but HTTP/1.1 allows only one (RFC 9113, section 8.2.3).
+fn join_cookies(headers: &mut HeaderMap) -> Option<()> {
+    let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if cookies.len() > 1 {
+        let joined: HeaderValue = cookies.join(&b"; "[..]).try_into().ok()?;
+        headers.insert(header::COOKIE, joined);
+    }
+    Some(())
+}
+
 fn add_origin(headers: &mut HeaderMap, origin: &Origin, route: &Route) -> Option<()> {
-    let (scheme, usual_port) = if origin.is_https { ("https", 443) } else { ("http", 80) };
+    let scheme = if origin.is_https { "https" } else { "http" };
+    let usual_port = if origin.is_https { HTTPS_PORT } else { HTTP_PORT };
     let client = HeaderValue::try_from(origin.client.to_string()).ok()?;
+
+    // `insert` panics if the map is full, so reserve room for the six headers below.
     headers.try_reserve(6).ok()?;
     headers.insert(FORWARDED_FOR, client.clone());
     headers.insert(REAL_IP, client);
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
+    // Only the values of a trusted proxy are left here.
     headers.entry(FORWARDED_HOST).or_insert_with(|| origin.authority.clone());
     headers.entry(FORWARDED_PORT).or_insert_with(|| origin.port.unwrap_or(usual_port).into());
     if route.strip_prefix {
@@ -160,6 +195,7 @@ fn is_forged(name: &str, is_from_trusted_proxy: bool) -> bool {
     if name.contains(['_', '.']) {
         return is_forged(&name.replace(['_', '.'], "-"), false);
     }
+
     let names_origin = name.starts_with("x-forwarded-") || ["forwarded", "x-real-ip"].contains(&name);
     // Some frameworks replace the path with the first two, and CGI turns the last into `HTTP_PROXY`.
     ["x-original-url", "x-rewrite-url", "proxy"].contains(&name) || (names_origin && !is_from_trusted_proxy)
@@ -169,9 +205,13 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if headers.contains_key(header::TRANSFER_ENCODING) {
         headers.remove(header::CONTENT_LENGTH);
     }
-    let named: Vec<HeaderName> =
+
+    // `Connection` lists further headers that apply only to this connection.
+    let listed: Vec<HeaderName> =
         tokens(headers, header::CONNECTION).filter_map(|name| name.parse().ok()).collect();
-    named.into_iter().for_each(|name| drop(headers.remove(name)));
+    for name in listed {
+        headers.remove(name);
+    }
     remove_where(headers, |name| HOP_BY_HOP.contains(&name));
 }
 
@@ -190,7 +230,9 @@ pub(super) fn basic_credentials(headers: &HeaderMap) -> Option<(String, String)>
 
 fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
     let names: Vec<HeaderName> = headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect();
-    names.into_iter().for_each(|name| drop(headers.remove(name)));
+    for name in names {
+        headers.remove(name);
+    }
 }
 
 /// Returns the comma-separated parts of all values of a header.

@@ -1,7 +1,7 @@
 //! The HTTP proxy of an ingress node. `docs/design/ingress.md` describes the design.
 //!
 //! A request passes through `connection`, `request`, `headers` and `backends`, in that order. `outcome` records it, and
-//! `probes` examines the copies that it has made suspects.
+//! `probes` examines the copies whose requests have failed or are slow.
 
 mod access_log;
 mod backends;
@@ -22,6 +22,7 @@ use arc_swap::ArcSwap;
 use pki::tls::site::Sites;
 use pki::tls::{Credentials, TlsAcceptor};
 use pool::Pool;
+use proto::ingress::Config;
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -72,43 +73,35 @@ pub async fn serve(
     tables: Arc<Tables>,
     proxy: Proxy,
     credentials: Option<Credentials>,
-    Resources { http, https, access_log }: Resources,
+    resources: Resources,
     stop_accepting: CancellationToken,
 ) -> io::Result<()> {
-    let (http, https) = (TcpListener::from_std(http)?, https.map(TcpListener::from_std).transpose()?);
-    let capacity =
-        (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 4).min(MAX_CONNECTIONS) as usize;
-    let ingress = Arc::new(Ingress {
-        tables,
-        proxy: proxy.clone(),
-        routes: ArcSwap::default(),
-        sites: Arc::default(),
-        backends: Arc::new(Backends::new(proxy.clone(), credentials)),
-        https_port: https.as_ref().and_then(|listener| Some(listener.local_addr().ok()?.port())),
-        access_log,
-        connections: ConnectionSet::new(capacity),
-        requests_by_job: Pool::new("ingress requests", capacity),
-        requests_by_client: Pool::new("ingress requests by client", capacity),
-        password_checks: Pool::new("password checks", MAX_PASSWORD_CHECKS),
-        tasks: TaskTracker::new(),
-    });
+    let Resources { http, https, access_log } = resources;
+    let http = TcpListener::from_std(http)?;
+    let https = https.map(TcpListener::from_std).transpose()?;
+    let https_port = https.as_ref().and_then(|listener| Some(listener.local_addr().ok()?.port()));
+    let ingress = Arc::new(Ingress::new(tables, proxy.clone(), credentials, https_port, access_log));
+
     let serve = async {
         // Until then, a predecessor accepts the connections, or they wait in the backlog.
         proxy.settled().await;
+
         let tls: TlsAcceptor = ingress.sites.clone().acceptor();
         let listeners = [(http, None)].into_iter().chain(https.map(|listener| (listener, Some(tls))));
         let accepting = listeners.map(|(listener, tls)| ingress.accept(listener, tls));
         stop_accepting.run_until_cancelled(futures::future::join_all(accepting)).await;
+
         ingress.tasks.close();
         ingress.tasks.wait().await;
     };
+
     let pools = [&ingress.requests_by_job, &ingress.requests_by_client];
     // The routes must be loaded before the first connection is accepted.
     tokio::select! {
         biased;
         _ = proxy.peers().run() => {}
         _ = ingress.follow_tables() => {}
-        _ = ingress.report_traffic() => {}
+        _ = ingress.report_and_probe() => {}
         () = report_pools(&pools, &ingress.tables) => {}
         () = serve => {}
     }
@@ -116,20 +109,46 @@ pub async fn serve(
 }
 
 impl Ingress {
+    fn new(
+        tables: Arc<Tables>,
+        proxy: Proxy,
+        credentials: Option<Credentials>,
+        https_port: Option<u16>,
+        access_log: AccessLog,
+    ) -> Self {
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let capacity = (descriptors / 4).min(MAX_CONNECTIONS) as usize;
+
+        Self {
+            tables,
+            proxy: proxy.clone(),
+            routes: ArcSwap::default(),
+            sites: Arc::default(),
+            backends: Arc::new(Backends::new(proxy, credentials)),
+            https_port,
+            access_log,
+            connections: ConnectionSet::new(capacity),
+            requests_by_job: Pool::new("ingress requests", capacity),
+            requests_by_client: Pool::new("ingress requests by client", capacity),
+            password_checks: Pool::new("password checks", MAX_PASSWORD_CHECKS),
+            tasks: TaskTracker::new(),
+        }
+    }
+
     /// Applies each new configuration and each change of health.
     async fn follow_tables(&self) -> Infallible {
-        let (mut catalog, mut passes) =
-            (self.tables.catalog.subscribe(), self.proxy.peers().passes.subscribe());
+        let mut catalog = self.tables.catalog.subscribe();
+        let mut passes = self.proxy.peers().passes.subscribe();
         loop {
             let config = catalog.borrow_and_update().ingress().cloned();
-            if let Some(config) = config.filter(|config| !Arc::ptr_eq(config, &self.routes.load().config)) {
-                let mut problems = Vec::new();
-                self.sites.replace(routes::certificates(&config, &mut problems));
-                self.routes.store(Arc::new(Routes::new(config, &self.routes.load(), &mut problems)));
-                self.tables.set_problem("routes", problems.into_iter().next());
+            if let Some(config) = config
+                && !Arc::ptr_eq(&config, &self.routes.load().config)
+            {
+                self.apply_config(config);
             }
             self.routes.load().set_copies(&catalog.borrow());
             self.backends.sweep(&self.routes.load());
+
             tokio::select! {
                 _ = catalog.changed() => {}
                 _ = passes.changed() => {}
@@ -137,9 +156,19 @@ impl Ingress {
         }
     }
 
-    async fn report_traffic(self: &Arc<Self>) -> Infallible {
+    /// Replaces the certificates and the routes, and reports the first one that is unusable.
+    fn apply_config(&self, config: Arc<Config>) {
+        let mut problems = Vec::new();
+        self.sites.replace(routes::certificates(&config, &mut problems));
+        self.routes.store(Arc::new(Routes::new(config, &self.routes.load(), &mut problems)));
+        self.tables.set_problem("routes", problems.into_iter().next());
+    }
+
+    /// Periodically reports the traffic and the problems of the ingress, and starts the probes of suspected copies.
+    async fn report_and_probe(self: &Arc<Self>) -> Infallible {
         loop {
             tokio::time::sleep(TRAFFIC_INTERVAL).await;
+
             let routes = self.routes.load_full();
             self.tables.traffic.add(&routes.take_report());
             for (route, alloc) in routes.take_suspects() {

@@ -16,7 +16,7 @@ use super::routes::ActiveRoute;
 /// nginx's status for a request that its client has given up.
 const ABANDONED: u16 = 499;
 
-/// It is filled in as the request proceeds, and recorded when it is dropped.
+/// The facts about one request. They are filled in as the request proceeds, and recorded on drop.
 pub(super) struct Outcome<'r> {
     ingress: &'r Ingress,
     entry: Option<Entry>,
@@ -24,11 +24,19 @@ pub(super) struct Outcome<'r> {
     pub(super) route: Option<&'r ActiveRoute>,
     /// Set once the request has passed the rules of its route.
     pub(super) visitor: Option<Visitor>,
-    /// The copy that has received the request, and when.
-    pub(super) copy: Option<(AllocId, Instant)>,
+    /// `None` while no copy has received the request, and for the web UI.
+    pub(super) delivery: Option<Delivery>,
+    /// `None` until there is a response. On drop, it means that the client has given up.
     pub(super) status: Option<StatusCode>,
     /// The reason why no copy has answered.
     pub(super) error: Option<String>,
+}
+
+/// The copy that has received a request, and when.
+#[derive(Clone, Copy)]
+pub(super) struct Delivery {
+    pub(super) alloc: AllocId,
+    pub(super) sent_at: Instant,
 }
 
 pub(super) struct Visitor {
@@ -49,42 +57,42 @@ impl<'r> Outcome<'r> {
             started: Instant::now(),
             route: None,
             visitor: None,
-            copy: None,
+            delivery: None,
             status: None,
             error: None,
         }
     }
 
+    pub(super) fn alloc(&self) -> Option<AllocId> {
+        self.delivery.map(|delivery| delivery.alloc)
+    }
+
     fn visit(&self) -> Option<Visit<'_>> {
         let Visitor { client, method, url, is_page, .. } = self.visitor.as_ref()?;
         let url = url.as_ref().map_or("/", PathAndQuery::as_str);
-        Some(Visit {
-            client: *client,
-            method: method.as_str(),
-            url,
-            is_page: *is_page,
-            copy: self.copy.map(|(id, _)| id),
-        })
+        Some(Visit { client: *client, method: method.as_str(), url, is_page: *is_page, copy: self.alloc() })
     }
 
-    /// Has the copy probed, because the request is slow.
+    /// Marks the copy for a probe, because the request is slow.
     pub(super) fn suspect(&self) {
         if let Some((route, visit)) = self.route.zip(self.visit()) {
             route.health().suspect(visit);
         }
     }
 
-    /// Returns whether the client has given up because of the route.
+    /// Records the request in the health of its copy. Returns whether the client has given up because of the route.
     fn record_health(&self, route: &ActiveRoute) -> bool {
         let Some(visit) = self.visit() else { return false };
-        let (mut health, now) = (route.health(), boottime());
-        let latency = self.copy.map_or(self.started, |(_, at)| at).elapsed();
+        let mut health = route.health();
+        let now = boottime();
+        let latency = self.delivery.map_or(self.started, |delivery| delivery.sent_at).elapsed();
+        let is_stream = self.visitor.as_ref().is_some_and(|visitor| visitor.is_stream);
 
         let mut has_failed = false;
         match self.status {
             // The body was incomplete, so this answer is not the copy's.
             Some(StatusCode::BAD_REQUEST) if self.error.is_some() => {}
-            None if self.visitor.as_ref().is_some_and(|it| it.is_stream) => health.suspect(visit),
+            None if is_stream => health.suspect(visit),
             status => has_failed = health.record(visit, status.map(u16::from), latency, now),
         }
 
@@ -95,16 +103,21 @@ impl<'r> Outcome<'r> {
 
 impl Drop for Outcome<'_> {
     fn drop(&mut self) {
-        let (status, latency) = (self.status.map_or(ABANDONED, u16::from), self.started.elapsed());
-        let is_unanswered = self.route.is_some_and(|route| self.record_health(route));
+        let status = self.status.map_or(ABANDONED, u16::from);
+        let latency = self.started.elapsed();
+
+        let mut is_unanswered = false;
         if let Some(route) = self.route {
-            route.traffic().record((!is_unanswered).then_some(status), latency);
+            is_unanswered = self.record_health(route);
+            let answered_status = if is_unanswered { None } else { Some(status) };
+            route.traffic().record(answered_status, latency);
         }
 
         let Some(mut entry) = self.entry.take() else { return };
-        entry.alloc = self.copy.map(|(id, _)| id.to_string());
-        entry.copy =
-            self.route.zip(self.copy).and_then(|(route, (id, _))| self.ingress.describe_copy(route, id));
+        if let Some(alloc) = self.alloc() {
+            entry.alloc = Some(alloc.to_string());
+            entry.copy = self.route.and_then(|route| self.ingress.describe_copy(route, alloc));
+        }
         entry.error = match self.status {
             Some(_) => self.error.take(),
             None if is_unanswered => Some("the client gave up, because no response came".to_owned()),

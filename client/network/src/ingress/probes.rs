@@ -8,7 +8,7 @@ use std::time::Duration;
 use client_core::ingress::health::{Probe, ProbeResult};
 use client_core::ingress::matching::forwarded_target;
 use client_core::names::access::Refusal;
-use hyper::body::Body as _;
+use hyper::body::{Body as _, Incoming};
 use hyper::{Request, StatusCode, Version, header};
 use proto::ids::AllocId;
 use proto::ingress::CopyState;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Ingress;
 use super::backends::Sender;
-use super::body::Upload;
+use super::body::{Upload, discard};
 use super::routes::ActiveRoute;
 use crate::proxy::UpstreamStream;
 
@@ -45,12 +45,11 @@ impl Ingress {
             let pause = route.health().record_probe(alloc, &probe, result.clone(), boottime());
             if let ProbeResult::Failed(_, cause) = result
                 && route.health().is_unresponsive(Some(alloc), boottime())
-                && !std::mem::replace(&mut is_logged, true)
+                && !is_logged
             {
-                tracing::warn!(
-                    "{} fails requests: {cause}",
-                    self.describe_copy(&route, alloc).unwrap_or_default()
-                );
+                is_logged = true;
+                let copy = self.describe_copy(&route, alloc).unwrap_or_default();
+                tracing::warn!("{copy} fails requests: {cause}");
             }
             sleep(pause).await;
         }
@@ -84,17 +83,15 @@ impl Ingress {
             Ok(Err(Failure::Unreachable(error))) => {
                 (CopyState::Unreachable, format!("cannot reach its node from the ingress: {error}"))
             }
-            Err(_) => (
-                CopyState::Unanswered,
-                format!(
-                    "got no response in {}",
-                    show_duration(Duration::from_secs(probe.time_limit.as_secs().max(1)))
-                ),
-            ),
+            Err(_) => {
+                let whole_seconds = Duration::from_secs(probe.time_limit.as_secs().max(1));
+                (CopyState::Unanswered, format!("got no response in {}", show_duration(whole_seconds)))
+            }
         };
         ProbeResult::Failed(state, format!("GET {}{} {cause}", route.spec.host, probe.path))
     }
 
+    /// Requests a page from one copy, on a new connection.
     async fn get(
         &self,
         route: &ActiveRoute,
@@ -104,33 +101,18 @@ impl Ingress {
     ) -> Result<StatusCode, Failure> {
         let target = route.target.as_ref().ok_or(Failure::Refused(Refusal::NotReady))?;
         let connected = self.proxy.connect_copy(target, &route.ports, alloc).await;
-        let stream = UpstreamStream::new(connected.map_err(Failure::Unreachable)?.map_err(Failure::Refused)?);
+        let upstream = connected.map_err(Failure::Unreachable)?.map_err(Failure::Refused)?;
+        let stream = UpstreamStream::new(upstream);
 
-        let [(_, host), (scheme_header, scheme)] = route.spec.check_headers();
-        let path = forwarded_target(&route.spec, path);
-        let request = if version == Version::HTTP_2 {
-            Request::get(format!("http://{host}{path}"))
-        } else {
-            Request::get(&*path).header(header::HOST, host)
-        };
-        let request = request
-            .version(version)
-            .header(scheme_header, scheme)
-            .header(header::USER_AGENT, "minijob-check");
-        let request = request.body(Upload::default()).map_err(protocol_error)?;
-
+        let request = probe_request(&route.spec, path, version)?;
         let mut sender = Sender::open(stream, version).await.map_err(protocol_error)?;
-        let (head, mut body) =
-            sender.send(request).await.map_err(|it| protocol_error(it.into_error()))?.into_parts();
-        // A body with a length must end or make progress. Any other may be a stream.
-        let started = Instant::now();
-        while body.size_hint().lower() > 0 && started.elapsed() < BODY_TIMEOUT {
-            let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await else { break };
-            frame.map_err(protocol_error)?;
-        }
+        let response = sender.send(request).await.map_err(|failure| protocol_error(failure.into_error()))?;
+        let (head, mut body) = response.into_parts();
+        check_body(&mut body).await?;
 
         tokio::spawn(timeout(BODY_TIMEOUT, async move {
-            while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
+            discard(body).await;
+            // The connection must stay open until here.
             drop(sender);
         }));
         Ok(head.status)
@@ -138,11 +120,40 @@ impl Ingress {
 
     /// Returns a text such as `web.0 on n1`.
     pub(super) fn describe_copy(&self, route: &ActiveRoute, alloc: AllocId) -> Option<String> {
-        let (catalog, key) = (self.tables.catalog.borrow(), &route.target.as_ref()?.group);
+        let catalog = self.tables.catalog.borrow();
+        let key = &route.target.as_ref()?.group;
         let copy = catalog.groups().get(key)?.copies.get(&alloc)?;
         let name = proto::names::alloc_name(&key.job.name, &key.group, copy.slot);
         Some(format!("{name} on {}", catalog.nodes().get(&copy.node)?.name))
     }
+}
+
+fn probe_request(route: &Route, path: &str, version: Version) -> Result<Request<Upload>, Failure> {
+    let [(_, host), (scheme_header, scheme)] = route.check_headers();
+    let path = forwarded_target(route, path);
+    let request = if version == Version::HTTP_2 {
+        Request::get(format!("http://{host}{path}"))
+    } else {
+        Request::get(&*path).header(header::HOST, host)
+    };
+
+    request
+        .version(version)
+        .header(scheme_header, scheme)
+        .header(header::USER_AGENT, "minijob-check")
+        .body(Upload::default())
+        .map_err(protocol_error)
+}
+
+/// Waits until a body of a known length has ended, or still makes progress after [`BODY_TIMEOUT`]. Any other body may
+/// be a stream, so it is not read.
+async fn check_body(body: &mut Incoming) -> Result<(), Failure> {
+    let started = Instant::now();
+    while body.size_hint().lower() > 0 && started.elapsed() < BODY_TIMEOUT {
+        let Some(frame) = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await else { break };
+        frame.map_err(protocol_error)?;
+    }
+    Ok(())
 }
 
 fn protocol_error(error: impl std::fmt::Display) -> Failure {

@@ -37,38 +37,21 @@ pub(super) struct RouteState {
     pub(super) users: Option<Arc<Users>>,
     /// The responses that have not been reported. The same route of the next configuration shares them.
     traffic: Arc<Mutex<Traffic>>,
-    /// It is shared in the same way.
+    /// The same route of the next configuration shares this too.
     health: Arc<Mutex<RouteHealth>>,
 }
 
 impl Routes {
     /// A route whose list of users is unusable accepts nobody, and adds a message to `problems`.
     pub(super) fn new(config: Arc<Config>, before: &Self, problems: &mut Vec<String>) -> Self {
-        let mut activate = |entry: &RouteEntry| {
+        let mut by_name = BTreeMap::new();
+        for entry in &config.routes {
             let name = entry.route.name();
-            let users = entry.users_label().map(|label| {
-                let parsed = Users::parse(config.values.get(&label).map_or(&[], |value| &value.0));
-                let report = |reason: &String| {
-                    problems.push(format!("route {name} cannot use its list of users: {reason}"))
-                };
-                Arc::new(parsed.inspect_err(report).unwrap_or_default())
-            });
-            let group = entry.group.clone().map(|(job, group)| GroupKey { job, group });
-            let health = before.get(&name).map(|route| route.health.clone());
-            let state = RouteState {
-                health: health
-                    .unwrap_or_else(|| Arc::new(Mutex::new(RouteHealth::new(entry.route.path.clone())))),
-                spec: entry.route.clone(),
-                ports: entry.route.port.iter().chain(&entry.earlier_ports).cloned().collect(),
-                is_stopped: entry.is_stopped,
-                target: group.map(|group| Target { group, slot: None }),
-                owner: entry.job().cloned().map_or_else(|| Owner::Token("web UI".to_owned()), Owner::Job),
-                users,
-                traffic: before.by_name.get(&name).map(|route| route.traffic.clone()).unwrap_or_default(),
-            };
-            (name, ActiveRoute(Arc::new(state)))
-        };
-        let by_name: BTreeMap<_, _> = config.routes.iter().map(&mut activate).collect();
+            let users = entry.users_label().map(|label| parse_users(value(&config, &label), &name, problems));
+            let state = RouteState::new(entry, users, before.get(&name));
+            by_name.insert(name, ActiveRoute(Arc::new(state)));
+        }
+
         Self { table: Table::new(by_name.values().cloned()), by_name, config }
     }
 
@@ -80,9 +63,11 @@ impl Routes {
         self.by_name.get(name)
     }
 
+    /// Passes the current copies of each route to its health.
     pub(super) fn set_copies(&self, catalog: &Catalog) {
         for route in self.iter().filter(|route| route.spec.redirect.is_none()) {
-            if let Some(group) = route.target.as_ref().and_then(|target| catalog.groups().get(&target.group))
+            if let Some(target) = &route.target
+                && let Some(group) = catalog.groups().get(&target.group)
             {
                 route.health().set_copies(&group.copies, boottime());
             }
@@ -91,13 +76,12 @@ impl Routes {
 
     /// Returns the copies whose probes must begin, each with the name of its route.
     pub(super) fn take_suspects(&self) -> Vec<(String, AllocId)> {
-        let mut all = Vec::new();
+        let mut suspects = Vec::new();
         for (name, route) in &self.by_name {
-            all.extend(
-                route.health().take_suspects(boottime()).into_iter().map(|alloc| (name.clone(), alloc)),
-            );
+            let allocs = route.health().take_suspects(boottime());
+            suspects.extend(allocs.into_iter().map(|alloc| (name.clone(), alloc)));
         }
-        all
+        suspects
     }
 
     pub(super) fn take_report(&self) -> TrafficReport {
@@ -121,24 +105,72 @@ impl Default for Routes {
 
 /// Returns the certificate of each host. If its routes differ, the one with the shortest path decides.
 pub(super) fn certificates(config: &Config, problems: &mut Vec<String>) -> HashMap<String, SiteCertificate> {
-    let (mut by_host, mut parsed) = (HashMap::new(), HashMap::new());
-    let value = |label: &String| config.values.get(label).map_or(&[][..], |value| &value.0);
-    for (route, labels) in config.routes.iter().filter_map(|entry| Some((&entry.route, entry.tls_labels()?)))
-    {
-        let is_pending = route.tls == RouteTls::Auto && !config.values.contains_key(&labels[0]);
+    let mut by_host = HashMap::new();
+    // Many hosts may share one certificate, which is parsed only once.
+    let mut by_labels = HashMap::new();
+
+    for entry in &config.routes {
+        let route = &entry.route;
+        let Some(labels) = entry.tls_labels() else { continue };
+        let [chain_label, _] = &labels;
+        let is_pending = route.tls == RouteTls::Auto && !config.values.contains_key(chain_label);
         if is_pending || by_host.contains_key(&route.host) {
             continue;
         }
-        let parse = |[chain, key]: &[String; 2]| SiteCertificate::from_pem(value(chain), value(key));
-        match parsed.entry(labels).or_insert_with_key(parse) {
-            Ok(certificate) => drop(by_host.insert(route.host.clone(), certificate.clone())),
+
+        let parse =
+            |[chain, key]: &[String; 2]| SiteCertificate::from_pem(value(config, chain), value(config, key));
+        match by_labels.entry(labels).or_insert_with_key(parse) {
+            Ok(certificate) => {
+                by_host.insert(route.host.clone(), certificate.clone());
+            }
             Err(error) => problems.push(format!("cannot use the certificate of {}: {error}", route.host)),
         }
     }
     by_host
 }
 
+/// Returns a certificate, a key or a list of users. A missing value is empty.
+fn value<'c>(config: &'c Config, label: &str) -> &'c [u8] {
+    match config.values.get(label) {
+        Some(value) => &value.0[..],
+        None => &[],
+    }
+}
+
+fn parse_users(list: &[u8], route: &str, problems: &mut Vec<String>) -> Arc<Users> {
+    let users = Users::parse(list).unwrap_or_else(|reason| {
+        problems.push(format!("route {route} cannot use its list of users: {reason}"));
+        Users::default()
+    });
+    Arc::new(users)
+}
+
 impl RouteState {
+    /// `before` is the route of the same name in the previous configuration.
+    fn new(entry: &RouteEntry, users: Option<Arc<Users>>, before: Option<&ActiveRoute>) -> Self {
+        let group = entry.group.clone().map(|(job, group)| GroupKey { job, group });
+        let owner = match entry.job() {
+            Some(job) => Owner::Job(job.clone()),
+            None => Owner::Token("web UI".to_owned()),
+        };
+        let health = match before {
+            Some(route) => route.health.clone(),
+            None => Arc::new(Mutex::new(RouteHealth::new(entry.route.path.clone()))),
+        };
+
+        Self {
+            spec: entry.route.clone(),
+            ports: entry.route.port.iter().chain(&entry.earlier_ports).cloned().collect(),
+            is_stopped: entry.is_stopped,
+            target: group.map(|group| Target { group, slot: None }),
+            owner,
+            users,
+            traffic: before.map(|route| route.traffic.clone()).unwrap_or_default(),
+            health,
+        }
+    }
+
     pub(super) fn health(&self) -> MutexGuard<'_, RouteHealth> {
         self.health.lock()
     }

@@ -19,6 +19,8 @@ use crate::api::views;
 
 const MAX_TRUSTED_PROXIES: usize = 1024;
 const MAX_SETTING_BYTES: usize = 64 << 10;
+/// An error quotes this much of an invalid value.
+const MAX_QUOTED_CHARS: usize = 100;
 
 /// An empty namespace means all that the caller may access.
 impl Handler for GetIngress {
@@ -34,8 +36,8 @@ impl Handler for GetIngress {
 impl Handler for ConfigureIngress {
     async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
         let state = call.cluster.snapshot();
-        let (before, after) =
-            (IngressSettings::clone(&state.ingress.settings), changed_settings(&state, self)?);
+        let before = IngressSettings::clone(&state.ingress.settings);
+        let after = changed_settings(&state, self)?;
         call.write(Kind::ChangeIngress(Box::new(IngressChange::Configure { before, after }))).await
     }
 }
@@ -50,6 +52,8 @@ impl Handler for RetryCertificates {
 
 fn changed_settings(state: &State, request: ConfigureIngress) -> Result<IngressSettings, Error> {
     let mut settings = IngressSettings::clone(&state.ingress.settings);
+
+    // This drops the nodes that were purged.
     settings.nodes.retain(|id| state.nodes.get(id).is_some());
     for name in &request.enable {
         settings.nodes.insert(resolve::node(state, name)?.identity.id);
@@ -57,19 +61,13 @@ fn changed_settings(state: &State, request: ConfigureIngress) -> Result<IngressS
     for name in &request.disable {
         settings.nodes.remove(&resolve::node(state, name)?.identity.id);
     }
+
     let acme = &mut settings.acme;
-    // The CA checks the rest.
-    let is_email = |text: &str| {
-        !text.contains([' ', ',', '<'])
-            && text.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'))
-    };
     set(&mut acme.email, request.email, "an email address", is_email)?;
-    let is_https = |text: &str| text.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
-    set(&mut acme.directory, request.acme_directory, "the HTTPS URL of an ACME directory", is_https)?;
-    let is_ca = |pem: &str| ExternalTls::config(Some(pem)).is_ok();
-    set(&mut acme.ca, request.acme_ca, "a CA certificate in PEM", is_ca)?;
-    let is_domain = |text: &str| is_host_name(text) && text.contains('.');
+    set(&mut acme.directory, request.acme_directory, "the HTTPS URL of an ACME directory", is_https_url)?;
+    set(&mut acme.ca, request.acme_ca, "a CA certificate in PEM", is_ca_certificate)?;
     set(&mut settings.ui_host, request.ui_host, "a domain name in lowercase", is_domain)?;
+
     if let Some(proxies) = request.trusted_proxies {
         if proxies.len() > MAX_TRUSTED_PROXIES {
             return Err(Error::invalid(format!("more than {MAX_TRUSTED_PROXIES} trusted proxies")));
@@ -78,12 +76,31 @@ fn changed_settings(state: &State, request: ConfigureIngress) -> Result<IngressS
             |text: &String| parse_network(text).ok_or_else(|| invalid(text, "an address or a network"));
         settings.trusted_proxies = proxies.iter().map(parse).collect::<Result<_, _>>()?;
     }
+
     settings.access_log = request.access_log.unwrap_or(settings.access_log);
     settings.localhost = request.localhost.unwrap_or(settings.localhost);
     if request.localhost == Some(true) && state.authority.is_some() {
         return Err(Error::refused("`localhost` is only for a cluster without TLS"));
     }
     Ok(settings)
+}
+
+/// Catches only obvious mistakes. The CA checks the rest.
+fn is_email(text: &str) -> bool {
+    !text.contains([' ', ',', '<'])
+        && text.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'))
+}
+
+fn is_https_url(text: &str) -> bool {
+    text.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https"))
+}
+
+fn is_ca_certificate(pem: &str) -> bool {
+    ExternalTls::config(Some(pem)).is_ok()
+}
+
+fn is_domain(text: &str) -> bool {
+    is_host_name(text) && text.contains('.')
 }
 
 /// Replaces a setting if the request has a value for it. An empty value restores the default.
@@ -103,7 +120,8 @@ fn set(
 }
 
 fn invalid(text: &str, expected: &str) -> Error {
-    let shown: String = text.lines().next().unwrap_or_default().chars().take(100).collect();
+    let first_line = text.lines().next().unwrap_or_default();
+    let shown: String = first_line.chars().take(MAX_QUOTED_CHARS).collect();
     Error::invalid(format!("`{shown}` is not {expected}"))
 }
 
@@ -112,8 +130,10 @@ pub(super) fn check_routes(call: Call<'_>, jobs: &[Job]) -> Result<(), Error> {
     let state = call.cluster.snapshot();
     for (index, job) in jobs.iter().enumerate() {
         job.routes().try_for_each(|route| check_scope(call, &state, &job.key, route))?;
-        state.reject_route_conflict(job, &jobs[..index]).map_or(Ok(()), Err)?;
-        job.routes().try_for_each(|route| check_secrets(call, &state, (&job.key, route), &[]))?;
+        if let Some(rejection) = state.reject_route_conflict(job, &jobs[..index]) {
+            return Err(rejection.into());
+        }
+        job.routes().try_for_each(|route| check_secrets(call, &state, &job.key, route, &[]))?;
     }
     Ok(())
 }
@@ -121,13 +141,17 @@ pub(super) fn check_routes(call: Call<'_>, jobs: &[Job]) -> Result<(), Error> {
 /// A new route takes requests and cookies from the other jobs of its host, so the caller's scope must include them.
 fn check_scope(call: Call<'_>, state: &State, job: &JobKey, route: &Route) -> Result<(), Error> {
     let shared = || {
-        state.claimed_routes().filter(|(other, it)| other.namespace == job.namespace && it.shares_host(route))
+        state
+            .claimed_routes()
+            .filter(|(owner, claimed)| owner.namespace == job.namespace && claimed.shares_host(route))
     };
-    if shared().all(|(other, _)| call.caller.can_see(other))
-        || shared().any(|(other, it)| other == job && it.name() == route.name())
-    {
+    let sees_all_owners = shared().all(|(owner, _)| call.caller.can_see(owner));
+    let is_existing_route =
+        || shared().any(|(owner, claimed)| owner == job && claimed.name() == route.name());
+    if sees_all_owners || is_existing_route() {
         return Ok(());
     }
+
     let message =
         format!("cannot add the route {}: a job outside the token's scope has that host", route.name());
     Err(Error::forbidden(message).hint("add the route once with a token for the whole namespace"))
@@ -140,28 +164,35 @@ pub(super) fn check_new_values(call: Call<'_>, values: &[(SecretId, Bytes)]) -> 
         let mut ids = values.iter().map(|(id, _)| id);
         ids.any(|id| id.namespace == job.namespace && route.secrets().any(|name| *name == id.name))
     };
+
     let mut affected = state.claimed_routes().filter(is_affected);
-    affected.try_for_each(|route| check_secrets(call, &state, route, values))
+    affected.try_for_each(|(job, route)| check_secrets(call, &state, job, route, values))
 }
 
+/// Checks that a route can use its list of users and its certificate. `new_values` override the stored secrets.
 fn check_secrets(
     call: Call<'_>,
     state: &State,
-    (job, route): (&JobKey, &Route),
-    new: &[(SecretId, Bytes)],
+    job: &JobKey,
+    route: &Route,
+    new_values: &[(SecretId, Bytes)],
 ) -> Result<(), Error> {
     let value = |name: &str| {
         let id = SecretId::new(&job.namespace, name);
+        if let Some((_, value)) = new_values.iter().find(|(other, _)| *other == id) {
+            return Ok(value.clone());
+        }
         let version = state.secrets.all.get(&id).and_then(|secret| secret.resolve(LATEST));
-        let new = new.iter().find(|(other, _)| *other == id).map(|(_, value)| Ok(value.clone()));
-        new.unwrap_or_else(|| call.context.secret_store.value(state, &id, version))
+        call.context.secret_store.value(state, &id, version)
     };
     let unusable = |secrets: &str, reason: &str| {
         Error::invalid(format!("the route {} cannot use {secrets}: {reason}", route.name()))
     };
+
     if let Some(name) = &route.basic_auth {
         Users::parse(&value(name)?).map_err(|reason| unusable(&format!("secret `{name}`"), &reason))?;
     }
+
     let RouteTls::Secrets { certificate, key } = &route.tls else { return Ok(()) };
     let reason = match SiteCertificate::from_pem(&value(certificate)?, &value(key)?) {
         // Only a wildcard covers an arbitrary label.

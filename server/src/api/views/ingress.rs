@@ -6,6 +6,7 @@ use proto::model::{Liveness, NodeIdentity, RouteTls};
 use proto::names::group_name;
 use proto::view::{IngressNode, IngressStatus, RouteTraffic, RouteView};
 use server_core::catalog::ingress;
+use server_core::state::ingress::CertificateRecord;
 use server_core::state::{JobRecord, NodeRecord, State};
 
 /// `is_listed` selects the routes by their job, which is `None` for the web UI.
@@ -14,11 +15,12 @@ pub fn ingress_status(
     recent: &TrafficByRoute,
     is_listed: impl Fn(Option<&JobKey>) -> bool,
 ) -> IngressStatus {
-    let (settings, nodes) = (&state.ingress.settings, nodes(state));
+    let settings = &state.ingress.settings;
+    let nodes = nodes(state);
     let with_traffic = |entry: &RouteEntry| {
         let traffic = recent.0.get(&entry.route.name()).map(|traffic| RouteTraffic {
             requests: traffic.requests(),
-            client_errors: traffic.responses[3],
+            client_errors: traffic.client_errors(),
             server_errors: traffic.server_errors(),
             unanswered: traffic.unanswered,
             max_latency_ms: traffic.max_micros / 1000,
@@ -26,11 +28,14 @@ pub fn ingress_status(
         });
         RouteView { traffic, ..route(state, &nodes, entry) }
     };
+
+    // The address belongs to the cluster, so it is shown to the same callers as the route of the web UI.
+    let email = if is_listed(None) { settings.acme.email.clone() } else { None };
     let routes = ingress::routes(state);
     IngressStatus {
         routes: routes.iter().filter(|entry| is_listed(entry.job())).map(with_traffic).collect(),
         acme_directory: settings.acme.directory().to_owned(),
-        email: settings.acme.email.clone().filter(|_| is_listed(None)).unwrap_or_default(),
+        email: email.unwrap_or_default(),
         trusted_proxies: settings.trusted_proxies.iter().map(ToString::to_string).collect(),
         access_log: settings.access_log,
         nodes,
@@ -52,6 +57,7 @@ fn nodes(state: &State) -> Vec<IngressNode> {
         };
         IngressNode { name: node.identity.name.clone(), ports: ingress::ports(node), problem }
     };
+
     let mut nodes: Vec<_> = ingress::nodes(state).map(view).collect();
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     nodes
@@ -59,39 +65,60 @@ fn nodes(state: &State) -> Vec<IngressNode> {
 
 fn route(state: &State, nodes: &[IngressNode], entry: &RouteEntry) -> RouteView {
     let route = &entry.route;
-    let (scheme, index, usual) =
-        if route.tls == RouteTls::None { ("http", 0, 80) } else { ("https", 1, 443) };
-    let port = nodes.iter().find_map(|node| node.ports.get(index)).filter(|port| **port != usual);
-    let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-    let record = state.ingress.certificates.get(&route.host).filter(|_| route.tls == RouteTls::Auto);
+    let record = if route.tls == RouteTls::Auto { state.ingress.certificates.get(&route.host) } else { None };
     let expires_at = record.and_then(|record| Some(record.issued.as_ref()?.expires_at));
-    let problem = if nodes.is_empty() {
-        Some("no node serves routes; run `minijob ingress enable NODE --email ADDRESS`".to_owned())
-    } else if nodes.iter().all(|node| node.problem.is_some()) {
-        Some("no ingress node is listening; see `minijob ingress status`".to_owned())
-    } else {
-        record.and_then(|record| record.failure.as_ref()).map(|failure| {
-            let (host, cause, next) = (&route.host, &failure.message, failure.retry_at);
-            let sooner = entry.job().map(|job| format!(", or after `minijob ingress retry {job}`"));
-            let sooner = sooner.unwrap_or_default();
-            format!("cannot order a certificate for {host}: {cause}; the next attempt is at {next}{sooner}")
-        })
+    let certificate = match &route.tls {
+        RouteTls::None => "none".to_owned(),
+        RouteTls::Auto if expires_at.is_some() => "issued".to_owned(),
+        RouteTls::Auto => RouteView::PENDING.to_owned(),
+        RouteTls::Secrets { certificate, .. } => format!("secret {certificate}"),
     };
+
     RouteView {
         name: route.name(),
-        url: format!("{scheme}://{}{port}{}", route.host, route.prefix()),
+        url: url(nodes, entry),
         namespace: entry.job().map(|job| job.namespace.clone()).unwrap_or_default(),
         job: entry.job().map(|job| job.name.clone()).unwrap_or_default(),
         destination: destination(entry),
-        certificate: match &route.tls {
-            RouteTls::None => "none".to_owned(),
-            RouteTls::Auto => if expires_at.is_some() { "issued" } else { RouteView::PENDING }.to_owned(),
-            RouteTls::Secrets { certificate, .. } => format!("secret {certificate}"),
-        },
+        certificate,
         expires_at,
-        problem: problem.filter(|_| !entry.is_stopped),
+        problem: problem(nodes, entry, record),
         traffic: None,
     }
+}
+
+/// Returns the URL of a route, with the port of the first node that listens for its scheme.
+fn url(nodes: &[IngressNode], entry: &RouteEntry) -> String {
+    let route = &entry.route;
+    // A node lists its HTTP port first, and then its HTTPS port.
+    let (scheme, index, default_port) =
+        if route.tls == RouteTls::None { ("http", 0, 80) } else { ("https", 1, 443) };
+    let port = match nodes.iter().find_map(|node| node.ports.get(index)) {
+        Some(port) if *port != default_port => format!(":{port}"),
+        _ => String::new(),
+    };
+
+    format!("{scheme}://{}{port}{}", route.host, route.prefix())
+}
+
+fn problem(nodes: &[IngressNode], entry: &RouteEntry, record: Option<&CertificateRecord>) -> Option<String> {
+    if entry.is_stopped {
+        return None;
+    }
+    if nodes.is_empty() {
+        return Some("no node serves routes; run `minijob ingress enable NODE --email ADDRESS`".to_owned());
+    }
+    if nodes.iter().all(|node| node.problem.is_some()) {
+        return Some("no ingress node is listening; see `minijob ingress status`".to_owned());
+    }
+
+    let failure = record?.failure.as_ref()?;
+    let sooner =
+        entry.job().map(|job| format!(", or after `minijob ingress retry {job}`")).unwrap_or_default();
+    Some(format!(
+        "cannot order a certificate for {}: {}; the next attempt is at {}{sooner}",
+        entry.route.host, failure.message, failure.retry_at
+    ))
 }
 
 fn destination(entry: &RouteEntry) -> String {

@@ -92,7 +92,7 @@ struct Session {
     base: Revision,
     /// The catalog that was sent last.
     catalog: Rows,
-    ingress: ingress::SentIngress,
+    ingress: Option<ingress::SentIngress>,
     /// Whether a change of the catalog waits for room in the queue. The next heartbeat tries again.
     is_catalog_deferred: bool,
     /// The last revision at which this session was validated. Heartbeats skip the check while the revision is

@@ -40,6 +40,8 @@ const FAILING_SCORE: u32 = 20;
 const MAX_SCORE: u32 = 30;
 /// The score after a server error, so that one lucky probe does not clear the copy.
 const SUSPECT_SCORE: u32 = 5;
+/// The score after a weak sign, such as a slow request. One good probe clears it.
+const LOWEST_SCORE: u32 = 1;
 /// The pause after a copy was cleared. It bounds the probes that a visitor can cause.
 const CLEARED_TIME: Duration = Duration::from_secs(2);
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
@@ -131,13 +133,20 @@ impl CopyHealth {
     }
 
     /// Records an answer, and returns whether its latency is typical of its page.
-    fn answer(&mut self, latency: Duration, now: BootTime) -> bool {
+    fn record_answer(&mut self, latency: Duration, now: BootTime) -> bool {
         self.watch_stall(now);
         self.stalls.end();
         self.answered_at = Some(now);
         self.fault.is_none() && !self.stalls.explains(latency, now)
     }
 
+    /// Ends the probes. The history of the copy's visitors and stalls remains.
+    fn clear(&mut self, now: BootTime) {
+        let Self { listed, visitors, stalls, answered_at, .. } = std::mem::take(self);
+        *self = Self { listed, visitors, stalls, answered_at, cleared_at: Some(now), ..Self::default() };
+    }
+
+    /// Requests probes, unless the copy is already a suspect.
     fn suspect(&mut self, score: u32) {
         if self.score == 0 {
             self.score = score;
@@ -195,7 +204,7 @@ impl RouteHealth {
             let copy = self.copies.entry(*id).or_default();
             copy.listed = entry.fault;
             if copy.stalls.is_fault(now) {
-                copy.suspect(1);
+                copy.suspect(LOWEST_SCORE);
             } else if entry.fault == Some(CopyFault::Requests)
                 || (follows_fault && copy.answered_at.is_none())
             {
@@ -239,7 +248,8 @@ impl RouteHealth {
         };
 
         // The failures of a confirmed fault would outlast it in the sample.
-        if let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id)).filter(|it| it.fault.is_none())
+        if let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id))
+            && copy.fault.is_none()
         {
             // Neither a probe nor another client can confirm that a route's only client has lost a URL.
             let is_trusted = !visit.is_page
@@ -256,13 +266,13 @@ impl RouteHealth {
 
     fn record_answer(&mut self, visit: Visit<'_>, status: u16, latency: Duration, now: BootTime) {
         let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id)) else { return };
-        let is_typical = copy.answer(latency, now);
+        let is_typical = copy.record_answer(latency, now);
         copy.has_failed_last_visit = false;
 
         self.answers = self.answers.saturating_add(1);
         if self.answers == ENOUGH_ANSWERS {
             // Finds out, before any fault, whether the route's own path works.
-            copy.suspect(1);
+            copy.suspect(LOWEST_SCORE);
         }
         if is_typical {
             self.slowest.record(latency, now);
@@ -287,14 +297,14 @@ impl RouteHealth {
 
     /// Records that a request has waited for [`SUSPECT_AFTER`].
     pub fn suspect(&mut self, visit: Visit<'_>) {
-        self.raise_suspicion(visit, 1);
+        self.raise_suspicion(visit, LOWEST_SCORE);
     }
 
     /// Records that a response of a known length has ended early. Its client may have given up.
     pub fn suspect_body(&mut self, copy: AllocId) {
         if let Some(copy) = self.copies.get_mut(&copy) {
             copy.has_failed_last_visit = true;
-            copy.suspect(1);
+            copy.suspect(LOWEST_SCORE);
         }
     }
 
@@ -368,7 +378,7 @@ impl RouteHealth {
 
         match result {
             ProbeResult::Answered(latency) => {
-                let is_typical = copy.answer(latency, now) && !copy.stalls.is_fault(now);
+                let is_typical = copy.record_answer(latency, now) && !copy.stalls.is_fault(now);
                 if let Some(page) = self.pages.get_mut(&probe.path) {
                     page.answers_probes = true;
                     if is_typical || !page.has_worked() {
@@ -398,15 +408,7 @@ impl RouteHealth {
         }
 
         if copy.score == 0 {
-            let CopyHealth { listed, visitors, stalls, answered_at, .. } = std::mem::take(copy);
-            *copy = CopyHealth {
-                listed,
-                visitors,
-                stalls,
-                answered_at,
-                cleared_at: Some(now),
-                ..CopyHealth::default()
-            };
+            copy.clear(now);
         }
         PROBE_PAUSE
     }

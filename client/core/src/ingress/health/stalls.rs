@@ -14,8 +14,9 @@ pub(super) struct Stalls {
     has_lost_visitor: bool,
     is_ongoing: bool,
     is_repeated: bool,
-    /// The last time in a stall, and in one that has lost a visitor.
+    /// The last time in a stall.
     last_at: Option<BootTime>,
+    /// The last time in a stall that has lost a visitor.
     harmful_at: Option<BootTime>,
 }
 

@@ -141,6 +141,7 @@ impl Visitors {
         } else if age < MAX_AGE && sum.total < MAX_REQUESTS {
             return;
         }
+
         self.since = None;
         self.clients.clear();
         self.trusted = Tally::default();
