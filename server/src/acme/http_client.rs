@@ -37,6 +37,7 @@ async fn send(
 ) -> Result<BytesResponse, BoxError> {
     let (head, body) = request.into_parts();
     let request = http::Request::from_parts(head, body.collect().await?.to_bytes());
+
     let response = http::Response::from(client.execute(request.try_into()?).await?);
     Ok(response.map(|body| Limited::new(body, MAX_RESPONSE_BYTES)).into())
 }

@@ -9,19 +9,28 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use server_core::catalog::ingress::due_hosts;
+use server_core::state::ingress::{AcmeSettings, Ingress};
 use tokio::sync::Mutex;
 use tokio::time::{MissedTickBehavior, interval};
 
+use self::order::Attempt;
 use crate::cluster::Cluster;
 use crate::secrets::SecretStore;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_PARALLEL_ORDERS: usize = 8;
 
+/// The hosts that need an order, and the state from which that follows.
+struct Due {
+    hosts: BTreeSet<String>,
+    ingress: Ingress,
+}
+
 /// Runs until canceled.
 pub async fn run(cluster: Cluster, store: SecretStore) {
     let mut epochs = cluster.leader_epochs();
     while epochs.wait_for(Option::is_some).await.is_ok() {
+        // A change of leadership cancels the orders. The next leader continues them from the state.
         tokio::select! {
             _ = epochs.changed() => {}
             () = order_due_certificates(&cluster, &store) => {}
@@ -30,23 +39,55 @@ pub async fn run(cluster: Cluster, store: SecretStore) {
 }
 
 async fn order_due_certificates(cluster: &Cluster, store: &SecretStore) {
-    let (registration, mut ticks) = (Mutex::new(()), interval(POLL_INTERVAL));
-    let (mut orders, mut in_progress) = (FuturesUnordered::new(), BTreeSet::new());
+    let registration = Mutex::new(());
+    let find_due = || {
+        let state = cluster.snapshot();
+        Due { hosts: due_hosts(&state, cluster.now()), ingress: state.ingress.clone() }
+    };
+    let order = |host: String, acme: AcmeSettings| {
+        Attempt { cluster, store, registration: &registration, acme, host }.run()
+    };
+
+    run_orders(find_due, order).await;
+}
+
+/// Starts an order for each host that is due and has none in progress. The future of `order` returns its host.
+async fn run_orders<F: Future<Output = String>>(
+    find_due: impl Fn() -> Due,
+    order: impl Fn(String, AcmeSettings) -> F,
+) {
+    let mut orders = FuturesUnordered::<F>::new();
+    let mut in_progress = BTreeSet::<String>::new();
+    let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
-            Some(host) = orders.next() => drop(in_progress.remove::<String>(&host)),
+            Some(host) = orders.next() => {
+                in_progress.remove::<String>(&host);
+            }
             _ = ticks.tick() => {
-                let state = cluster.snapshot();
-                let mut due = Vec::from_iter(&due_hosts(&state, cluster.now()) - &in_progress);
-                // Hosts that keep failing must not delay the others.
-                due.sort_by_key(|host| state.ingress.certificates.get(host).and_then(|it| Some(it.failure.as_ref()?.count)));
-                for host in due.into_iter().take(MAX_PARALLEL_ORDERS - orders.len()) {
+                let due = find_due();
+                let free_slots = MAX_PARALLEL_ORDERS - orders.len();
+                for host in due.waiting_hosts(&in_progress).into_iter().take(free_slots) {
                     in_progress.insert(host.clone());
-                    let acme = state.ingress.settings.acme.clone();
-                    orders.push(order::Attempt { cluster, store, registration: &registration, acme, host }.run());
+                    orders.push(order(host, due.ingress.settings.acme.clone()));
                 }
             }
         }
+    }
+}
+
+impl Due {
+    /// Returns the hosts with the fewest failures first, so that hosts that keep failing do not delay the others.
+    fn waiting_hosts(&self, in_progress: &BTreeSet<String>) -> Vec<String> {
+        let mut hosts: Vec<String> = self.hosts.difference(in_progress).cloned().collect();
+        hosts.sort_by_key(|host| self.failures(host));
+        hosts
+    }
+
+    fn failures(&self, host: &str) -> Option<u32> {
+        let record = self.ingress.certificates.get(host)?;
+        Some(record.failure.as_ref()?.count)
     }
 }

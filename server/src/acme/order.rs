@@ -42,24 +42,35 @@ pub(super) struct Attempt<'a> {
 impl Attempt<'_> {
     /// Records the certificate or the failure in the state, and returns the host.
     pub(super) async fn run(self) -> String {
-        let result = timeout(ATTEMPT_TIMEOUT, Box::pin(self.obtain())).await;
-        let Err(error) = result.unwrap_or_else(|_| Err("the CA did not finish the order in time".into()))
-        else {
-            tracing::info!(host = self.host, "obtained a certificate");
-            return self.host;
+        let result = match timeout(ATTEMPT_TIMEOUT, Box::pin(self.obtain())).await {
+            Ok(result) => result,
+            Err(_) => Err("the CA did not finish the order in time".into()),
         };
-        let message = describe(&error);
-        tracing::warn!(host = self.host, "cannot order a certificate: {message}");
-        let is_account_lost = problem_type(&error) == Some("accountDoesNotExist");
-        let recorded = self.record(OrderStep::Failed { message, is_account_lost }).await;
-        if recorded.is_err() && self.cluster.snapshot().ingress.settings.acme == self.acme {
-            sleep(UNRECORDED_PAUSE).await;
+
+        match result {
+            Ok(()) => tracing::info!(host = self.host, "obtained a certificate"),
+            Err(error) => self.record_failure(error).await,
         }
         self.host
     }
 
+    async fn record_failure(&self, error: BoxError) {
+        let message = describe(&error);
+        tracing::warn!(host = self.host, "cannot order a certificate: {message}");
+
+        let is_account_lost = problem_type(&error) == Some("accountDoesNotExist");
+        let recorded = self.record(OrderStep::Failed { message, is_account_lost }).await;
+        // After a change of the settings, the state rejects the record, and the next attempt should start at once.
+        if recorded.is_err() && self.cluster.snapshot().ingress.settings.acme == self.acme {
+            sleep(UNRECORDED_PAUSE).await;
+        }
+    }
+
     async fn obtain(&self) -> Result<(), BoxError> {
-        let (mut order, key) = self.open_order(&self.account().await?).await?;
+        let account = self.load_or_create_account().await?;
+        let (mut order, key) = self.open_order(&account).await?;
+
+        // For an invalid order, the validation finds the CA's reason.
         if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
             sleep(PROPAGATION_DELAY).await;
             validate(&mut order).await?;
@@ -67,12 +78,19 @@ impl Attempt<'_> {
         if order.state().status == OrderStatus::Ready {
             order.finalize_csr(&site::signing_request(&self.host, &key)?).await?;
         }
-        let pem = key + &order.poll_certificate(&POLLING).await?;
+
+        let chain = order.poll_certificate(&POLLING).await?;
+        self.store_certificate(key + chain.as_str()).await
+    }
+
+    /// `pem` holds the private key and the chain.
+    async fn store_certificate(&self, pem: String) -> Result<(), BoxError> {
         let SiteCertificate { valid_from, expires_at, .. } =
             SiteCertificate::from_pem(pem.as_bytes(), pem.as_bytes())?;
         let pem = self.store.seal(self.cluster, &certificate_label(&self.host), pem.as_bytes()).await?;
         let issued =
             IssuedCertificate { pem, directory: self.acme.directory().to_owned(), valid_from, expires_at };
+
         if issued.renew_at() <= self.cluster.now() {
             // Storing it would start the next order at once.
             let message =
@@ -82,7 +100,7 @@ impl Attempt<'_> {
         self.record(OrderStep::Issued(issued)).await
     }
 
-    async fn account(&self) -> Result<Account, BoxError> {
+    async fn load_or_create_account(&self) -> Result<Account, BoxError> {
         let builder = Account::builder_with_http(http_client::new(self.acme.ca.as_deref())?);
         let registration = self.registration.lock().await;
         let state = self.cluster.snapshot();
@@ -91,11 +109,13 @@ impl Attempt<'_> {
             let credentials = self.store.open(&state, ACCOUNT_LABEL, &known.credentials.sealed)?;
             return Ok(builder.from_credentials(serde_json::from_slice(&credentials)?).await?);
         }
+
         let contact = self.acme.email.as_ref().map(|email| format!("mailto:{email}"));
         let contact = Vec::from_iter(contact.as_deref());
         let new =
             NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
         let (account, credentials) = builder.create(&new, self.acme.directory().to_owned(), None).await?;
+
         let credentials =
             self.store.seal(self.cluster, ACCOUNT_LABEL, &serde_json::to_vec(&credentials)?).await?;
         let thumbprint = account.key_thumbprint().to_owned();
@@ -105,16 +125,19 @@ impl Attempt<'_> {
 
     /// Returns the order of an earlier leader or a new one, with its private key.
     async fn open_order(&self, account: &Account) -> Result<(Order, String), BoxError> {
-        let (state, label) = (self.cluster.snapshot(), certificate_label(&self.host));
-        if let Some(known) =
-            state.ingress.certificates.get(&self.host).and_then(|record| record.order.as_ref())
+        let state = self.cluster.snapshot();
+        let label = certificate_label(&self.host);
+        if let Some(record) = state.ingress.certificates.get(&self.host)
+            && let Some(known) = &record.order
         {
             let key = String::from_utf8(self.store.open(&state, &label, &known.key.sealed)?.into())?;
             return Ok((account.order(known.url.clone()).await?, key));
         }
+
         let key = site::generate_key()?;
         let sealed = self.store.seal(self.cluster, &label, key.as_bytes()).await?;
         let order = account.new_order(&NewOrder::new(&[Identifier::Dns(self.host.clone())])).await?;
+
         self.record(OrderStep::Ordered(CertificateOrder { url: order.url().to_owned(), key: sealed }))
             .await?;
         tracing::info!(host = self.host, "ordering a certificate");
@@ -133,6 +156,7 @@ impl Attempt<'_> {
 /// Asks the CA to send the HTTP-01 challenge, and waits for the result.
 async fn validate(order: &mut Order) -> Result<(), BoxError> {
     const NO_AUTHORIZATION: &str = "the CA's order has no authorization";
+
     let mut authorizations = order.authorizations();
     let mut authorization = authorizations.next().await.ok_or(NO_AUTHORIZATION)??;
     if authorization.status == AuthorizationStatus::Pending {
@@ -142,9 +166,12 @@ async fn validate(order: &mut Order) -> Result<(), BoxError> {
             challenge.set_ready().await?;
         }
     }
+
     if order.poll_ready(&POLLING).await? == OrderStatus::Ready {
         return Ok(());
     }
+
+    // The validation has failed, and the challenge has the reason.
     let mut authorizations = order.authorizations();
     let mut authorization = authorizations.next().await.ok_or(NO_AUTHORIZATION)??;
     let problem =
