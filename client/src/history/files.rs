@@ -47,9 +47,12 @@ impl Files {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
             self.remove_surplus(period.start);
         }
+
         let content = period.encode_to_vec();
-        let [length, checksum] = [content.len() as u32, crc32fast::hash(&content)].map(u32::to_le_bytes);
+        let length = (content.len() as u32).to_le_bytes();
+        let checksum = crc32fast::hash(&content).to_le_bytes();
         let frame = [MARKER, &length, &checksum, &content[..]].concat();
+
         let mut file = File::options().append(true).create(true).open(path)?;
         if file.metadata()?.len() + frame.len() as u64 > MAX_FILE_BYTES {
             return Err(io::Error::other("the node has too many tasks and routes"));
@@ -61,7 +64,10 @@ impl Files {
     fn remove_surplus(&self, now: u64) {
         let mut starts = self.starts();
         starts.sort_by_key(|start| start.abs_diff(now));
-        for start in starts.into_iter().skip((self.tier.retention / self.tier.file) as usize) {
+
+        let kept_files = (self.tier.retention / self.tier.file) as usize;
+        for start in starts.into_iter().skip(kept_files) {
+            // If this fails, the next new file causes another attempt.
             fs::remove_file(self.path(start)).ok();
         }
     }
@@ -73,6 +79,7 @@ impl Files {
         starts.filter_map(|start| Some((self.path(start), self.path(start).metadata().ok()?.len()))).collect()
     }
 
+    /// Returns the first second of each file. A directory that is missing or unreadable has none.
     fn starts(&self) -> Vec<u64> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
@@ -89,12 +96,16 @@ pub(super) fn read(path: &Path, length: u64) -> impl Iterator<Item = StoredPerio
     let mut bytes = Vec::with_capacity(length as usize);
     // After an error, the bytes that were read are still useful.
     File::open(path).and_then(|file| file.take(length).read_to_end(&mut bytes)).ok();
-    let (markers, bytes) = (Vec::from_iter(memchr::memmem::find_iter(&bytes, MARKER)), Bytes::from(bytes));
+
+    let markers = Vec::from_iter(memchr::memmem::find_iter(&bytes, MARKER));
+    let bytes = Bytes::from(bytes);
     markers.into_iter().filter_map(move |at| {
         let (length, rest) = bytes[at + MARKER.len()..].split_first_chunk()?;
         let (checksum, rest) = rest.split_first_chunk()?;
-        let content = rest.get(..u32::from_le_bytes(*length) as usize);
-        let content = content.filter(|content| crc32fast::hash(content).to_le_bytes() == *checksum)?;
+        let content = rest.get(..u32::from_le_bytes(*length) as usize)?;
+        if crc32fast::hash(content).to_le_bytes() != *checksum {
+            return None;
+        }
         StoredPeriod::decode(bytes.slice_ref(content)).ok()
     })
 }

@@ -40,6 +40,7 @@ impl Collector for History {
                     ("task", task.name.clone()),
                     ("alloc", task.alloc.to_string()),
                 ];
+
                 let mut family = metric.encode_family(&labels)?;
                 match kind {
                     Counter => family.encode_counter::<NoLabelSet, _, f64>(&value, None)?,

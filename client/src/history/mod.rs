@@ -53,6 +53,7 @@ impl History {
         stop: CancellationToken,
     ) {
         stop.run_until_cancelled(self.take_samples(&context, &manager, interval)).await;
+        // The agent is stopping, so a failure can no longer be reported.
         context.run_blocking(move || self.store.lock().flush()).await.ok();
     }
 
@@ -62,17 +63,20 @@ impl History {
         manager: &manager::Handle,
         interval: Duration,
     ) -> Infallible {
-        let (mut sampler, mut ticks) = (Sampler::new(), tokio::time::interval(interval));
+        let mut sampler = Sampler::new();
+        let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             ticks.tick().await;
             let disks = self.disks.borrow().clone();
             let Some(sample) = sampler.sample(context, manager, &disks).await else { continue };
             self.tasks.send_replace(sampler.readings());
+
             let history = self.clone();
             let error = context.run_blocking(move || history.store.lock().add(sample)).await.ok().flatten();
-            let problem =
-                error.map(|it| Problem::new(format!("cannot be written: {it}")).after(WRITE_PROBLEM_DELAY));
+            let problem = error
+                .map(|error| Problem::new(format!("cannot be written: {error}")).after(WRITE_PROBLEM_DELAY));
             context.conditions.set("usage history", problem);
         }
     }

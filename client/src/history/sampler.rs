@@ -71,13 +71,18 @@ impl Sampler {
         let read =
             move || (Instant::now(), Reading::now(), Vec::from_iter(views.values().flat_map(read_tasks)));
         let (now, host, mut tasks) = context.run_blocking(read).await.ok()?;
+        // A task whose driver does not answer in time has a gap.
         timeout_at(now + DRIVER_TIMEOUT, ask_drivers(context, &mut tasks)).await.ok();
+
         let elapsed = now - std::mem::replace(&mut self.at, now);
         let tasks = tasks.into_iter().map(|task| ((task.alloc, task.name.clone()), task)).collect();
         let before = std::mem::replace(&mut self.tasks, tasks);
-        let host = host.since(self.host.replace(host)?);
+        // The first call ends here.
+        let host_before = self.host.replace(host)?;
+        let host = host.since(host_before);
         self.report_memory(context);
 
+        // This rounds to the nearest second.
         let seconds = ((millis(elapsed) + 500) / 1000).max(1);
         let mut subjects: BTreeMap<_, _> =
             of_disks(disks, seconds).chain(of_routes(context, seconds)).collect();
@@ -96,9 +101,11 @@ impl Sampler {
                 subjects.entry(task.key().to_key()).or_default().add(&totals);
             }
         }
+
         Some(UsagePeriod { start: proto::time::now().0 / 1000, subjects })
     }
 
+    /// Raises a condition for each task near its memory limit. Dropping the other conditions clears them.
     fn report_memory(&mut self, context: &Context) {
         let mut before = std::mem::take(&mut self.near_limit);
         for (id, task) in &self.tasks {
@@ -108,6 +115,7 @@ impl Sampler {
             if !is_near_limit(bytes, limit, before.contains_key(id)) {
                 continue;
             }
+
             let raise = || {
                 let condition =
                     context.conditions.of_task(task.alloc, &task.name).scoped(task.key().to_string());
@@ -134,18 +142,22 @@ impl TaskReading {
 
     /// Returns the usage since the previous reading. Without one, the task has started in the meantime.
     fn since(&self, before: Option<&Self>, seconds: u64) -> UsageTotals {
-        let oom_kills = self.oom_kills.saturating_sub(before.map_or(0, |it| it.oom_kills));
+        let oom_kills = self.oom_kills.saturating_sub(before.map_or(0, |before| before.oom_kills));
         // A task can reach its limit between two samples.
         let peak_bytes = if oom_kills > 0 { self.killed_at_bytes } else { 0 };
+
         let growth_ms = |counter: fn(&CgroupUsage) -> Option<u64>| {
-            let start = before
-                .filter(|it| it.attempt == self.attempt && it.pid != 0)
-                .map_or(Some(0), |it| counter(&it.usage));
-            Some(counter(&self.usage)?.saturating_sub(start?) / 1000)
+            // The counters of a new attempt start at 0.
+            let start = match before {
+                Some(before) if before.attempt == self.attempt && before.pid != 0 => counter(&before.usage)?,
+                _ => 0,
+            };
+            Some(counter(&self.usage)?.saturating_sub(start) / 1000)
         };
-        let Some((cpu_ms, bytes)) = growth_ms(|it| it.cpu_us).zip(self.usage.resident_bytes) else {
+        let Some((cpu_ms, bytes)) = growth_ms(|usage| usage.cpu_us).zip(self.usage.resident_bytes) else {
             return UsageTotals { oom_kills, peak_kib: peak_bytes >> 10, ..UsageTotals::default() };
         };
+
         UsageTotals {
             oom_kills,
             cpu_ms,
@@ -153,7 +165,7 @@ impl TaskReading {
             peak_cpu_millis: cpu_ms / seconds,
             limit_cpu_millis: self.limits().cpu_millis.unwrap_or(0),
             // The kernel adds up the time of all cores.
-            throttled_ms: growth_ms(|it| it.throttled_us).unwrap_or(0).min(seconds * 1000),
+            throttled_ms: growth_ms(|usage| usage.throttled_us).unwrap_or(0).min(seconds * 1000),
             ..UsageTotals::of_space(seconds, bytes, self.limits().memory_bytes.unwrap_or(0))
         }
     }
@@ -161,14 +173,14 @@ impl TaskReading {
 
 fn read_tasks(view: &View) -> impl Iterator<Item = TaskReading> {
     view.status.tasks.iter().filter(|task| task.pid != 0 || task.oom_kills.is_some()).map(|task| {
-        let at_limit = task.oom_kills.filter(|it| !it.last.node_exhausted);
+        let at_limit = task.oom_kills.filter(|kills| !kills.last.node_exhausted);
         TaskReading {
             alloc: view.status.id,
             name: task.name.clone(),
             spec: view.spec.clone(),
             usage: if task.pid == 0 { CgroupUsage::default() } else { CgroupUsage::of_process(task.pid) },
             oom_kills: task.oom_kills.map_or(0, |kills| kills.count),
-            killed_at_bytes: at_limit.and_then(|it| it.last.limit_bytes).unwrap_or(0),
+            killed_at_bytes: at_limit.and_then(|kills| kills.last.limit_bytes).unwrap_or(0),
             attempt: task.attempt,
             pid: task.pid,
         }
@@ -178,8 +190,9 @@ fn read_tasks(view: &View) -> impl Iterator<Item = TaskReading> {
 /// Completes the readings of tasks without their own cgroups, as under an agent without root.
 async fn ask_drivers(context: &Context, tasks: &mut [TaskReading]) {
     for TaskReading { alloc, name, attempt, usage, .. } in tasks.iter_mut().filter(|task| task.pid != 0) {
-        if usage.cpu_us.zip(usage.resident_bytes).is_none()
-            && let Ok(Ok(stats)) = context.driver.stats(attempt_id(*alloc, name, *attempt)).await
+        let is_incomplete = usage.cpu_us.is_none() || usage.resident_bytes.is_none();
+        // The task may have exited in the meantime, so an error only leaves a gap.
+        if is_incomplete && let Ok(Ok(stats)) = context.driver.stats(attempt_id(*alloc, name, *attempt)).await
         {
             usage.cpu_us = usage.cpu_us.or(stats.cpu_us);
             usage.resident_bytes = usage.resident_bytes.or(stats.memory_bytes);
@@ -193,8 +206,12 @@ fn of_disks(disks: &[Disk], seconds: u64) -> impl Iterator<Item = (String, Usage
     let mut devices = BTreeSet::new();
     disks.iter().filter_map(move |disk| {
         let DiskProbe::Usage { device, space, .. } = disk.probe else { return None };
+        if !devices.insert(device) {
+            return None;
+        }
+
         let totals = UsageTotals::of_space(seconds, space.total.saturating_sub(space.free), space.total);
-        devices.insert(device).then(|| (format!("{DISK}{}", disk.path), totals))
+        Some((format!("{DISK}{}", disk.path), totals))
     })
 }
 
@@ -206,7 +223,7 @@ fn of_routes(context: &Context, seconds: u64) -> Vec<(String, UsageTotals)> {
         let totals = UsageTotals {
             seconds,
             requests: traffic.requests(),
-            client_errors: traffic.responses[3],
+            client_errors: traffic.client_errors(),
             server_errors: traffic.server_errors() + traffic.unanswered,
             latency_us: traffic.total_micros,
             peak_latency_us: traffic.max_micros,
@@ -214,6 +231,7 @@ fn of_routes(context: &Context, seconds: u64) -> Vec<(String, UsageTotals)> {
         };
         (route_key(&name), totals)
     };
+
     let catalog = context.catalog.current();
     let routes =
         catalog.ingress().into_iter().flat_map(|config| &config.routes).map(|entry| entry.route.name());

@@ -16,14 +16,23 @@ const MAX_POINTS: usize = 10_000;
 /// The stored history. A period may be written more than once, as after a restart, and a query adds its parts.
 #[derive(Debug)]
 pub struct Store {
-    /// Each tier with its unfinished period.
-    tiers: [(Files, UsagePeriod); 2],
+    tiers: [TierStore; 2],
+    /// The latest sample.
     latest: UsagePeriod,
+    /// The error of the latest write.
     error: Option<String>,
+}
+
+#[derive(Debug)]
+struct TierStore {
+    files: Files,
+    /// The period that still receives samples. It is written when a sample of another period arrives.
+    unfinished: UsagePeriod,
 }
 
 /// The inputs of a query. Later writes do not change its result.
 pub(super) struct Snapshot {
+    /// The path and the length of each file.
     files: Vec<(PathBuf, u64)>,
     unwritten: UsagePeriod,
 }
@@ -32,37 +41,45 @@ impl Store {
     #[must_use]
     pub fn new(dir: PathBuf) -> Self {
         let files = |tier: Tier| Files { dir: dir.join(format!("{}s", tier.step)), tier };
-        let tiers = [FINE, COARSE].map(|tier| (files(tier), UsagePeriod::default()));
+        let tiers =
+            [FINE, COARSE].map(|tier| TierStore { files: files(tier), unfinished: UsagePeriod::default() });
         Self { tiers, latest: UsagePeriod::default(), error: None }
     }
 
     /// Adds a sample. Returns the error of the latest write, whose period is lost.
     pub fn add(&mut self, sample: UsagePeriod) -> Option<String> {
-        for (files, period) in &mut self.tiers {
+        for TierStore { files, unfinished } in &mut self.tiers {
             let start = sample.start - sample.start % files.tier.step;
-            if period.start != start && !period.subjects.is_empty() {
-                self.error = files.append(&std::mem::take(period)).err().map(|error| error.to_string());
+            if unfinished.start != start && !unfinished.subjects.is_empty() {
+                let finished = std::mem::take(unfinished);
+                self.error = files.append(&finished).err().map(|error| error.to_string());
             }
-            period.start = start;
+
+            unfinished.start = start;
             for (key, totals) in &sample.subjects {
-                period.subjects.entry(key.clone()).or_default().add(totals);
+                unfinished.subjects.entry(key.clone()).or_default().add(totals);
             }
         }
+
         self.latest = sample;
         self.error.clone()
     }
 
+    /// Writes the unfinished periods.
     pub fn flush(&mut self) {
+        // An empty sample at time 0 ends the period of each tier, and starts none that could be written.
         self.add(UsagePeriod::default());
     }
 
+    /// A query with a step of 0 gets only the latest sample.
     pub(super) fn snapshot(&self, query: &ReadHistory, now: u64) -> Snapshot {
         let tier = Tier::for_age(now.saturating_sub(query.from));
-        match self.tiers.iter().find(|(files, _)| files.tier == tier && query.step > 0) {
-            Some((files, period)) => {
-                Snapshot { files: files.covering(query.from, query.to), unwritten: period.clone() }
-            }
-            None => Snapshot {
+        match self.tiers.iter().find(|store| store.files.tier == tier) {
+            Some(store) if query.step > 0 => Snapshot {
+                files: store.files.covering(query.from, query.to),
+                unwritten: store.unfinished.clone(),
+            },
+            _ => Snapshot {
                 files: Vec::new(),
                 unwritten: UsagePeriod { start: query.from, ..self.latest.clone() },
             },
@@ -75,20 +92,26 @@ impl Snapshot {
         let mut prefixes: Vec<&[u8]> = query.prefixes.iter().map(String::as_bytes).collect();
         prefixes.sort_unstable();
         let is_selected = |start: u64, key: &[u8]| {
+            // No prefix begins with another one, so only the last that sorts before the key can match.
             let nearest = prefixes[..prefixes.partition_point(|prefix| *prefix <= key)].last();
             (query.from..query.to).contains(&start) && nearest.is_some_and(|prefix| key.starts_with(prefix))
         };
+
         let mut sums = Sums::default();
         for period in self.files.iter().flat_map(|(path, length)| files::read(path, *length)) {
-            for subject in period.subjects.into_iter().filter(|it| is_selected(period.start, &it.key)) {
+            for subject in
+                period.subjects.into_iter().filter(|subject| is_selected(period.start, &subject.key))
+            {
                 let totals = UsageTotals::decode(subject.totals).unwrap_or_default();
                 sums.add(query, period.start, &String::from_utf8_lossy(&subject.key), &totals)?;
             }
         }
+
         let UsagePeriod { start, subjects } = self.unwritten;
         for (key, totals) in subjects.iter().filter(|(key, _)| is_selected(start, key.as_bytes())) {
             sums.add(query, start, key, totals)?;
         }
+
         let periods = sums.steps.into_iter().map(|(start, subjects)| UsagePeriod { start, subjects });
         Ok(History { periods: periods.collect() })
     }
@@ -103,7 +126,9 @@ struct Sums {
 impl Sums {
     fn add(&mut self, query: &ReadHistory, start: u64, key: &str, totals: &UsageTotals) -> Result<(), Error> {
         let key = if query.by_copy { key } else { TaskKey::without_index(key) };
-        let step = self.steps.entry(start - (start - query.from) % query.step.max(1)).or_default();
+        let step_start = start - (start - query.from) % query.step.max(1);
+        let step = self.steps.entry(step_start).or_default();
+
         if let Some(sum) = step.get_mut(key) {
             sum.add(totals);
         } else if self.points < MAX_POINTS {

@@ -62,6 +62,7 @@ impl OrderedReader {
                     *start = source.since(since)?.max(*start);
                 }
             }
+
             let positioned = sources.into_iter().zip(starts);
             Ok(positioned.map(|(source, start)| StreamBuffer::new(source, start)).collect())
         };
@@ -88,11 +89,13 @@ impl OrderedReader {
 }
 
 fn merge(buffers: &mut [StreamBuffer], ended: bool) -> io::Result<Vec<Lines>> {
-    let (mut merged, mut bytes) = (Vec::<Lines>::new(), 0);
+    let mut merged = Vec::new();
+    let mut bytes = 0;
     while bytes < LOG_CHUNK_BYTES {
         for buffer in buffers.iter_mut().filter(|buffer| buffer.ready.is_empty()) {
             buffer.fill(ended)?;
         }
+
         let first =
             buffers.iter_mut().filter(|buffer| !buffer.ready.is_empty()).min_by_key(|buffer| buffer.key());
         let Some(lines) = first.and_then(StreamBuffer::take) else { break };
@@ -166,34 +169,32 @@ impl StreamBuffer {
         if at == 0 || self.index.as_ref().is_none_or(|(number, _)| *number != end.file) {
             self.index = Some((end.file, IndexReader::forwards(&self.source.path(end.file))));
         }
+
         while !bytes.is_empty() {
             let (time, until) = self.time(at);
-            let before = usize::try_from(until - at).map_or(bytes.len(), |count| count.min(bytes.len()));
-            let line_end_from =
-                |from: usize| bytes[from..].iter().position(|byte| *byte == b'\n').map(|end| from + end + 1);
-            let whole = if self.partial.is_empty() {
-                // Take all lines that begin before the next mark, including one that extends past it.
-                let past_mark = if before < bytes.len() { line_end_from(before - 1) } else { None };
-                past_mark.or_else(|| bytes.iter().rposition(|byte| *byte == b'\n').map(|end| end + 1))
-            } else {
-                line_end_from(0)
-            };
-            if self.partial.is_empty() {
+            let before_mark = usize::try_from(until - at).map_or(bytes.len(), |count| count.min(bytes.len()));
+            let complete_bytes = if self.partial.is_empty() {
                 self.partial_time = time;
-            }
-            let part = bytes.split_to(whole.unwrap_or(bytes.len()));
+                end_of_lines_before(&bytes, before_mark)
+            } else {
+                end_of_line(&bytes, 0)
+            };
+
+            let part = bytes.split_to(complete_bytes.unwrap_or(bytes.len()));
             at += part.len() as u64;
-            if whole.is_some() && self.partial.is_empty() {
+            if complete_bytes.is_some() && self.partial.is_empty() {
                 self.ready.push_back(Lines { stream: self.source.stream, time, bytes: part });
                 continue;
             }
+
             self.partial.extend_from_slice(&part);
-            if whole.is_some() || self.partial.len() > LOG_LINE_BYTES {
+            if complete_bytes.is_some() || self.partial.len() > LOG_LINE_BYTES {
                 self.finish_line();
             }
         }
     }
 
+    /// Returns the time of the byte at `at`, and the offset of the next mark in the index.
     fn time(&mut self, at: u64) -> (Option<Timestamp>, u64) {
         self.index.as_mut().map_or((None, u64::MAX), |(_, index)| index.forwards_at(at))
     }
@@ -204,6 +205,21 @@ impl StreamBuffer {
             self.ready.push_back(Lines { stream: self.source.stream, time: self.partial_time, bytes });
         }
     }
+}
+
+/// Returns the position after the first newline at or after `from`.
+fn end_of_line(bytes: &[u8], from: usize) -> Option<usize> {
+    bytes[from..].iter().position(|byte| *byte == b'\n').map(|newline| from + newline + 1)
+}
+
+/// Returns the end of the complete lines that begin before `mark`, including one that extends past it.
+fn end_of_lines_before(bytes: &[u8], mark: usize) -> Option<usize> {
+    if mark < bytes.len()
+        && let Some(end) = end_of_line(bytes, mark - 1)
+    {
+        return Some(end);
+    }
+    bytes.iter().rposition(|byte| *byte == b'\n').map(|newline| newline + 1)
 }
 
 #[cfg(test)]

@@ -93,8 +93,12 @@ impl Reader {
     /// # Errors
     /// Fails if a file cannot be read. The call can be retried.
     pub async fn read(&mut self) -> io::Result<Option<Chunk>> {
-        let (source, cursor, open) = (Arc::clone(&self.source), self.cursor, self.open.clone());
+        // The thread works on copies, so that a canceled call changes nothing.
+        let source = Arc::clone(&self.source);
+        let cursor = self.cursor;
+        let open = self.open.clone();
         let (chunk, open) = blocking(move || source.read(cursor, open)).await?;
+
         self.open = open;
         if let Some(chunk) = &chunk {
             self.cursor = chunk.next;

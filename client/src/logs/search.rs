@@ -68,12 +68,14 @@ impl<'a> Search<'a> {
     pub fn add(&mut self, dir: &Path, task: &str, stream: Stream) -> io::Result<()> {
         let source = Source { dir: dir.into(), task: task.into(), stream };
         let start = source.since(*self.times.start())?;
+
         let unread = |number| {
             let from = if number == start.file { start.at } else { 0 };
             Some((number, from..source.path(number).metadata().ok()?.len()))
         };
         let files =
             source.numbers()?.into_iter().filter(|number| *number >= start.file).filter_map(unread).collect();
+
         self.streams.push(Scan { source, files, pending: VecDeque::new() });
         self.advance(self.streams.len() - 1)
     }
@@ -85,9 +87,11 @@ impl<'a> Search<'a> {
     pub fn next_match(&mut self) -> io::Result<Option<Match>> {
         let Some(Reverse((_, stream))) = self.next.pop() else { return Ok(None) };
         let found = self.streams[stream].pending.pop_front();
-        self.advance(stream).map(|()| found)
+        self.advance(stream)?;
+        Ok(found)
     }
 
+    /// Reads a stream up to its next match, and queues the stream by the time of that match.
     fn advance(&mut self, stream: usize) -> io::Result<()> {
         while self.streams[stream].pending.is_empty() {
             let Some((number, mut unread)) = self.streams[stream].files.pop_front() else { return Ok(()) };
@@ -95,6 +99,7 @@ impl<'a> Search<'a> {
                 self.streams[stream].files.push_front((number, unread));
             }
         }
+
         self.next.push(Reverse((self.streams[stream].pending[0].time, stream)));
         Ok(())
     }
@@ -103,28 +108,40 @@ impl<'a> Search<'a> {
     fn scan_file(&mut self, stream: usize, number: u64, unread: &mut Range<u64>) -> io::Result<bool> {
         let Scan { source, pending, .. } = &mut self.streams[stream];
         let Some(file) = source.open(number)? else { return Ok(false) };
-        let (path, modified, mut held) = (source.path(number), modified_at(&file.metadata()?)?, 0);
+        let path = source.path(number);
+        let modified = modified_at(&file.metadata()?)?;
+        let until = *self.times.end();
+        let mut held_bytes = 0;
+
         while !unread.is_empty() {
             (self.may_continue)()?;
-            let (offset, mut index) = (unread.start, None);
+
+            let offset = unread.start;
+            // Most blocks have no match, so the index is only opened on demand.
+            let mut index = None;
             let mut time_at = |at: usize| {
                 let at = offset + at as u64;
                 index.get_or_insert_with(|| IndexReader::forwards_from(&path, at)).forwards_at(at).0
             };
-            let count =
-                file.read_at(&mut self.block[..BLOCK_BYTES.min((unread.end - offset) as usize)], offset)?;
-            if count == 0 || (modified > *self.times.end() && time_at(0) > Some(*self.times.end())) {
+
+            let wanted = BLOCK_BYTES.min((unread.end - offset) as usize);
+            let count = file.read_at(&mut self.block[..wanted], offset)?;
+            if count == 0 || (modified > until && time_at(0) > Some(until)) {
                 break;
             }
-            let block = &self.block[..memrchr(b'\n', &self.block[..count]).map_or(count, |at| at + 1)];
+
+            // An incomplete last line is read again with the next block.
+            let block_end = memrchr(b'\n', &self.block[..count]).map_or(count, |newline| newline + 1);
+            let block = &self.block[..block_end];
             for line in matching_lines(&self.regex, block) {
-                if held >= PENDING_BYTES {
+                if held_bytes >= PENDING_BYTES {
                     unread.start += line.start as u64;
                     return Ok(true);
                 }
+
                 let time = time_at(line.start);
-                if time <= Some(*self.times.end()) {
-                    held += line.len() + size_of::<Match>();
+                if time <= Some(until) {
+                    held_bytes += line.len() + size_of::<Match>();
                     let line = [&block[line], b"\n"].concat().into();
                     pending.push_back(Match { stream, time: time.unwrap_or(modified), line });
                 }
@@ -137,13 +154,16 @@ impl<'a> Search<'a> {
 
 /// Returns the lines that contain the pattern, without their newlines.
 fn matching_lines(regex: &Regex, block: &[u8]) -> impl Iterator<Item = Range<usize>> {
-    let (mut at, mut match_end) = (0, 0);
+    let mut at = 0;
+    let mut match_end = 0;
     let candidates = std::iter::from_fn(move || {
         // A pattern such as `a\s+b` can match across lines. Each of those lines is then a candidate.
         if at >= match_end && at < block.len() {
             let found = regex.find_at(block, at)?;
-            (at, match_end) = (memrchr(b'\n', &block[..found.start()]).map_or(0, |it| it + 1), found.end());
+            at = memrchr(b'\n', &block[..found.start()]).map_or(0, |newline| newline + 1);
+            match_end = found.end();
         }
+
         let rest = block.get(at..).filter(|rest| !rest.is_empty())?;
         let line = at..at + memchr(b'\n', rest).unwrap_or(rest.len());
         at = line.end + 1;

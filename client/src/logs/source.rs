@@ -44,6 +44,7 @@ impl Source {
             {
                 return Ok((Some(chunk), Some((cursor.file, Arc::clone(file)))));
             }
+
             let numbers = self.numbers()?;
             let Some(&newer) = numbers.iter().find(|&&number| number > cursor.file) else {
                 match numbers.last() {
@@ -54,6 +55,7 @@ impl Source {
                     _ => return Ok((None, file.map(|file| (cursor.file, file)))),
                 }
             };
+
             // The writer may have appended to this file after the first read and before it rotated, so read
             // once more.
             if let Some(file) = &file
@@ -68,20 +70,27 @@ impl Source {
     /// Returns whether the stream continues at the start of file `newest`, because the file at `cursor` was
     /// deleted or truncated. A writer that did not have that file open cannot know its number or length.
     fn has_begun_again(&self, cursor: Cursor, file: Option<&File>, newest: u64) -> io::Result<bool> {
-        let (Some(file), Ok(found)) = (file, std::fs::metadata(self.path(newest))) else { return Ok(false) };
-        let read = file.metadata()?;
+        let Some(file) = file else { return Ok(false) };
+        // The file may have been removed since it was listed. The next read lists the files again.
+        let Ok(on_disk) = std::fs::metadata(self.path(newest)) else { return Ok(false) };
+        let opened = file.metadata()?;
+
         if newest < cursor.file {
-            return Ok(found.modified()? > read.modified()?);
+            return Ok(on_disk.modified()? > opened.modified()?);
         }
-        Ok(!files::is_same_file(&read, &found) || found.len() < cursor.at)
+        Ok(!files::is_same_file(&opened, &on_disk) || on_disk.len() < cursor.at)
     }
 
     fn chunk(&self, file: &File, cursor: Cursor) -> io::Result<Option<Chunk>> {
         let mut bytes = vec![0; LOG_CHUNK_BYTES];
         let count = file.read_at(&mut bytes, cursor.at)?;
+        if count == 0 {
+            return Ok(None);
+        }
+
         bytes.truncate(count);
         let next = Cursor { at: cursor.at + count as u64, ..cursor };
-        Ok((count > 0).then(|| Chunk { stream: self.stream, next, bytes: bytes.into() }))
+        Ok(Some(Chunk { stream: self.stream, next, bytes: bytes.into() }))
     }
 
     pub(super) fn path(&self, number: u64) -> PathBuf {

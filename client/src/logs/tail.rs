@@ -25,21 +25,27 @@ pub(super) fn start_cursors(streams: &[&Source], lines: usize) -> io::Result<Vec
     if lines == 0 {
         return Ok(starts);
     }
+
     let mut next = ends.iter_mut().map(ReverseLines::previous_line).collect::<io::Result<Vec<_>>>()?;
     for _ in 0..lines {
         // On equal times, pick the later stream, because a forward read returns it last.
-        let latest = next.iter().enumerate().filter_map(|(stream, line)| line.map(|line| (line.1, stream)));
+        let latest =
+            next.iter().enumerate().filter_map(|(stream, line)| line.map(|line| (line.time, stream)));
         let Some((_, stream)) = latest.max() else { break };
-        if let Some((start, _)) = next[stream] {
-            starts[stream] = start;
+        if let Some(line) = next[stream] {
+            starts[stream] = line.start;
         }
         next[stream] = ends[stream].previous_line()?;
     }
     Ok(starts)
 }
 
-/// The start of a line and its write time, if known.
-type Line = (Cursor, Option<Timestamp>);
+#[derive(Clone, Copy)]
+struct Line {
+    start: Cursor,
+    /// When the line was written, if known.
+    time: Option<Timestamp>,
+}
 
 /// Iterates over the lines of one stream from the end, holding one block in memory.
 struct ReverseLines<'s> {
@@ -76,6 +82,7 @@ impl<'s> ReverseLines<'s> {
             consumed: None,
             scanned: 0,
         };
+
         stream.open_older()?;
         if let Some(OpenFile { number, .. }) = stream.file {
             stream.end = Cursor { file: number, at: stream.rest };
@@ -102,6 +109,7 @@ impl<'s> ReverseLines<'s> {
                 // A trailing newline does not start another line.
                 self.consume(self.block.len() - 1);
             }
+
             let newline = self.block.iter().rposition(|byte| *byte == b'\n');
             self.consume(newline.map_or(0, |at| at + 1));
             if let Some(newline) = newline {
@@ -110,24 +118,33 @@ impl<'s> ReverseLines<'s> {
                 return Ok(line);
             }
         }
+
         let first = self.current_line();
         // This is the first line. Clear the state so that it is returned only once.
-        (self.consumed, self.file) = (None, None);
+        self.consumed = None;
+        self.file = None;
         Ok(first)
     }
 
     /// Consumes the block from index `from` to its end.
     fn consume(&mut self, from: usize) {
-        if let Some(open) = self.file.as_ref().filter(|_| from < self.block.len()) {
-            self.consumed = Some((Cursor { file: open.number, at: self.rest + from as u64 }, None));
+        if let Some(open) = &self.file
+            && from < self.block.len()
+        {
+            let start = Cursor { file: open.number, at: self.rest + from as u64 };
+            self.consumed = Some(Line { start, time: None });
             self.block.truncate(from);
         }
     }
 
     fn current_line(&mut self) -> Option<Line> {
-        let (cursor, time) = self.consumed?;
-        let open = self.file.as_mut().filter(|open| open.number == cursor.file);
-        Some((cursor, open.map_or(time, |open| open.index.backwards_at(cursor.at))))
+        let mut line = self.consumed?;
+        if let Some(open) = &mut self.file
+            && open.number == line.start.file
+        {
+            line.time = open.index.backwards_at(line.start.at);
+        }
+        Some(line)
     }
 
     /// Reads the previous block if the current one is consumed. Returns `false` at the start of the stream or
@@ -135,12 +152,15 @@ impl<'s> ReverseLines<'s> {
     fn fill(&mut self) -> io::Result<bool> {
         while self.block.is_empty() {
             if self.rest == 0 {
+                // Look up the time while the index of this file is still open.
                 self.consumed = self.current_line();
                 self.open_older()?;
             }
-            let Some(open) = self.file.as_ref().filter(|_| self.scanned < LOG_TAIL_SCAN_BYTES) else {
+            let Some(open) = &self.file else { return Ok(false) };
+            if self.scanned >= LOG_TAIL_SCAN_BYTES {
                 return Ok(false);
-            };
+            }
+
             let start = self.rest.saturating_sub(LOG_CHUNK_BYTES as u64);
             self.block.resize((self.rest - start) as usize, 0);
             open.file.read_exact_at(&mut self.block, start)?;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use proto::api::DurationParam;
 use proto::api::jobs::GetUsage;
 use proto::error::{Error, Kind};
 use proto::history::{COARSE, DISK, NODE, SAMPLE_SECONDS, Tier, job_prefix, route_key};
@@ -31,15 +32,19 @@ impl Handler for GetUsage {
         let query = ReadHistory { prefixes, ..range(&self, cluster.now().0 / 1000)? };
         let nodes = resolve::node_or_all(&state, &self.node)?;
         require_leader(cluster, "usage queries")?;
+
         let request = &call.agent_read(agent_request::Kind::History(query.clone()));
         let ask =
             |(id, name)| async move { (name, context.hub.call(id, request.clone(), NODE_TIMEOUT).await) };
         let mut answers: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
-        let (mut sums, mut warnings) = (UsageSums::default(), Vec::new());
+
+        let is_by_node = self.by_copy || !self.node.is_empty();
+        let mut sums = UsageSums::default();
+        let mut warnings = Vec::new();
         while let Some((name, answer)) = answers.next().await {
             match answer {
                 Ok(agent_response::Kind::History(history)) => {
-                    sums.add(if self.by_copy || !self.node.is_empty() { &name } else { "" }, history)?;
+                    sums.add(if is_by_node { &name } else { "" }, history)?;
                 }
                 Err(error) if error.kind == Kind::TooLarge => return Err(error),
                 other => {
@@ -49,31 +54,46 @@ impl Handler for GetUsage {
                 }
             }
         }
+
         warnings.sort();
         Ok(sums.into_view(&state, &self, &query, warnings))
     }
 }
 
+/// Returns the prefixes of the keys that the request selects and the caller may read.
 fn prefixes(state: &State, caller: &Caller, request: &GetUsage) -> Result<Vec<String>, Error> {
     let is_listed = caller.listed(&request.namespace)?;
     if !request.route.is_empty() {
         let mut visible =
-            routes(state).into_iter().filter(|it| it.job().map_or(!caller.is_scoped(), &is_listed));
+            routes(state).into_iter().filter(|entry| entry.job().map_or(!caller.is_scoped(), &is_listed));
         if !visible.any(|entry| entry.route.name() == request.route) {
             let message = format!("route `{:.300}` not found", request.route);
             return Err(Error::not_found(message).hint("see `minijob ingress status`"));
         }
         return Ok(vec![route_key(&request.route)]);
     }
+
     if !request.job.is_empty() {
         let key = caller.job_key(&request.namespace, &request.job)?;
         return resolve::job(state, caller, &key).map(|_| vec![job_prefix(&key)]);
     }
+
     let has_node = !request.node.is_empty();
-    let jobs = state.jobs.iter().filter(|(key, _)| is_listed(key) && !(has_node && request.step.is_some()));
-    // The paths of disks can name other jobs.
-    let of_node = [NODE].into_iter().chain((!caller.is_scoped()).then_some(DISK)).filter(|_| has_node);
-    Ok(jobs.map(|(key, _)| job_prefix(key)).chain(of_node.map(str::to_owned)).collect())
+    // The charts of a node do not include its tasks.
+    let is_node_chart = has_node && request.step.is_some();
+    let mut prefixes = Vec::new();
+    if !is_node_chart {
+        let jobs = state.jobs.iter().filter(|(key, _)| is_listed(key));
+        prefixes.extend(jobs.map(|(key, _)| job_prefix(key)));
+    }
+    if has_node {
+        prefixes.push(NODE.to_owned());
+        // The paths of disks can name other jobs.
+        if !caller.is_scoped() {
+            prefixes.push(DISK.to_owned());
+        }
+    }
+    Ok(prefixes)
 }
 
 /// Returns the query without its prefixes. The steps start at multiples of their length, so that the points of a chart
@@ -81,9 +101,13 @@ fn prefixes(state: &State, caller: &Caller, request: &GetUsage) -> Result<Vec<St
 fn range(request: &GetUsage, now: u64) -> Result<ReadHistory, Error> {
     let query =
         |from, to, step| Ok(ReadHistory { prefixes: Vec::new(), from, to, step, by_copy: request.by_copy });
-    let [since, until, step] =
-        [request.since, request.until, request.step].map(|it| it.map(|it| it.0.as_secs()));
-    if since.or(until).or(step).is_none() {
+    let seconds = |duration: DurationParam| duration.0.as_secs();
+    let since = request.since.map(seconds);
+    let until = request.until.map(seconds);
+    let step = request.step.map(seconds);
+
+    if since.is_none() && until.is_none() && step.is_none() {
+        // A step of 0 asks for the latest sample.
         return query(now - SAMPLE_SECONDS, now, 0);
     }
     let Some(since) = since.filter(|since| *since > until.unwrap_or(0)) else {
@@ -91,9 +115,13 @@ fn range(request: &GetUsage, now: u64) -> Result<ReadHistory, Error> {
             Error::invalid("the range is empty").hint("`since` must be in the past, and before `until`")
         );
     };
-    let stored = Tier::for_age(since + step.unwrap_or(0)).step;
-    let unit = step.unwrap_or(0).clamp(1, COARSE.retention).next_multiple_of(stored);
+
+    // The rounding below can move the start back by up to one step.
+    let stored_step = Tier::for_age(since + step.unwrap_or(0)).step;
+    let unit = step.unwrap_or(0).clamp(1, COARSE.retention).next_multiple_of(stored_step);
     let from = now.saturating_sub(since) / unit * unit;
     let to = (now.saturating_sub(until.unwrap_or(0)) + 1).next_multiple_of(unit);
+
+    // Without a step, the whole range is one point.
     query(from, to, if step.is_some() { unit } else { to - from })
 }

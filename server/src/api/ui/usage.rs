@@ -14,7 +14,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use ui::Page;
 use ui::pages::alloc::AllocHeader;
-use ui::pages::usage::{self, RANGES, Subject};
+use ui::pages::usage::{self, Subject, TimeRange};
 
 use super::{Source, job, viewer};
 use crate::api::handlers::{self, Call};
@@ -37,11 +37,8 @@ pub(in crate::api) struct Usage {
 }
 
 impl Usage {
-    /// Returns the name, the length and the step of the range.
-    fn range(&self) -> (&'static str, [Duration; 2]) {
-        let (name, length, step) =
-            RANGES.into_iter().find(|(name, ..)| *name == self.range).unwrap_or(RANGES[2]);
-        (name, [length, step].map(|minutes| Duration::from_secs(minutes * 60)))
+    fn range(&self) -> TimeRange {
+        TimeRange::named_or_default(&self.range)
     }
 
     async fn subject(&self, call: Call<'_>) -> Result<Subject, Error> {
@@ -50,27 +47,32 @@ impl Usage {
             let header = AllocHeader { viewer: viewer(call.caller), alloc, tab: "Usage" };
             return Ok(Subject::Alloc(Box::new(header)));
         }
-        Ok(match (self.namespace.as_str(), self.name.as_str()) {
-            (_, "") => {
-                let routes = call.run(GetIngress::default()).await?.routes;
-                let route = routes.into_iter().find(|it| it.name == self.route);
-                Subject::Route(Box::new(route.ok_or_else(|| Error::not_found("route not found"))?))
-            }
-            ("", node) => Subject::Node(node.to_owned()),
-            (namespace, name) => Subject::Job(Box::new(job::header(call, namespace, name, "Usage")?)),
-        })
+
+        if self.name.is_empty() {
+            let routes = call.run(GetIngress::default()).await?.routes;
+            let route = routes.into_iter().find(|route| route.name == self.route);
+            let route = route.ok_or_else(|| Error::not_found("route not found"))?;
+            return Ok(Subject::Route(Box::new(route)));
+        }
+        if self.namespace.is_empty() {
+            return Ok(Subject::Node(self.name.clone()));
+        }
+
+        Ok(Subject::Job(Box::new(job::header(call, &self.namespace, &self.name, "Usage")?)))
     }
 }
 
 impl Source for Usage {
     fn refresh(&self) -> Duration {
-        let (_, [_, step]) = self.range();
-        step / QUERIES_PER_STEP
+        self.range().step / QUERIES_PER_STEP
     }
 
     async fn render(&mut self, call: Call<'_>) -> Result<Page, Error> {
-        let (subject, (range, lengths)) = (self.subject(call).await?, self.range());
-        let ([since, step], (namespace, job)) = (lengths.map(|it| Some(DurationParam(it))), subject.job());
+        let subject = self.subject(call).await?;
+        let (namespace, job) = subject.job();
+        let range = self.range();
+        let since = Some(DurationParam(range.length));
+
         let request = GetUsage {
             namespace: namespace.to_owned(),
             job: job.to_owned(),
@@ -78,7 +80,7 @@ impl Source for Usage {
             route: self.route.clone(),
             since,
             until: None,
-            step,
+            step: Some(DurationParam(range.step)),
             by_copy: matches!(subject, Subject::Alloc(_)),
         };
         let cached = match self.cached.take().filter(|(at, _)| at.elapsed() < self.refresh()) {
@@ -86,14 +88,18 @@ impl Source for Usage {
             None => (Instant::now(), call.run(request).await?),
         };
         let (_, view) = self.cached.insert(cached);
+
         if let Subject::Alloc(header) = &subject {
+            // The node may run other copies of the job too.
             let slot = JobKey::new(namespace, &header.alloc.name).to_string();
             view.series.retain(|series| series.name == slot || series.name.starts_with(&format!("{slot}/")));
         }
+
         let name = if job.is_empty() { subject.node() } else { job };
         let query =
             Events { namespace: namespace.to_owned(), subject: name.to_owned(), since, ..Events::default() };
         let events = handlers::events(call, query)?.map(|list| list.items).concat().await;
-        Ok(usage::Usage { subject, view, events, range, only: &self.only }.page())
+
+        Ok(usage::Usage { subject, view, events, range: range.name, only: &self.only }.page())
     }
 }

@@ -30,7 +30,9 @@ impl UsageSums {
                 steps.entry(period.start).or_default().add(&totals);
             }
         }
-        if self.0.values().map(BTreeMap::len).sum::<usize>() > MAX_POINTS {
+
+        let points: usize = self.0.values().map(BTreeMap::len).sum();
+        if points > MAX_POINTS {
             let error = Error::too_large(format!("the result has more than {MAX_POINTS} points"));
             return Err(error.hint("select one job, a shorter range or a longer step"));
         }
@@ -48,16 +50,23 @@ impl UsageSums {
         // A recommendation applies to all copies, so it needs the data of all.
         let has_all_copies =
             request.since.is_some() && !request.by_copy && request.node.is_empty() && warnings.is_empty();
+
         let series = self.0.into_iter().map(|((key, node), steps)| {
             let mut total = UsageTotals::default();
-            steps.values().for_each(|totals| total.add(totals));
-            let points =
-                steps.iter().filter(|_| request.step.is_some()).map(|(start, totals)| point(*start, totals));
+            for totals in steps.values() {
+                total.add(totals);
+            }
+            let mut points = Vec::new();
+            if request.step.is_some() {
+                points.extend(steps.iter().map(|(start, totals)| point(*start, totals)));
+            }
+
+            // A key is a kind and a name, except for that of the node itself.
             let series = UsageSeries {
                 name: key.split_once(' ').map_or(&*node, |(_, name)| name.trim_end()).to_owned(),
                 node,
                 total: point(query.from, &total),
-                points: points.collect(),
+                points,
                 ..UsageSeries::default()
             };
             match TaskKey::parse(&key) {
@@ -65,39 +74,52 @@ impl UsageSums {
                 None => series,
             }
         });
+
         UsageView {
             from: Timestamp(query.from * 1000),
             to: Timestamp(query.to * 1000),
-            step_ms: request.step.map_or(0, |_| query.step * 1000),
+            step_ms: if request.step.is_some() { query.step * 1000 } else { 0 },
             series: series.collect(),
             warnings,
         }
     }
 }
 
+/// Adds the job, the reservation and the recommended reservation to the series of a task.
 fn with_task(state: &State, key: TaskKey<'_>, series: UsageSeries, has_all_copies: bool) -> UsageSeries {
     let group = state.jobs.get(&key.job).and_then(|record| record.spec(key.group));
     let reserved = group.and_then(|group| Some(group.tasks.get(key.task)?.resources));
-    let copies =
-        group.map_or(1, |it| if it.kind.is_per_node() { state.nodes.len() as u64 } else { it.count.into() });
+    let copies = match group {
+        Some(group) if group.kind.is_per_node() => state.nodes.len() as u64,
+        Some(group) => group.count.into(),
+        None => 1,
+    };
+    let recommended = match reserved {
+        Some(reserved) if has_all_copies => recommend(&series.total, reserved, copies),
+        _ => None,
+    };
+
     UsageSeries {
         name: key.to_string(),
         namespace: key.job.namespace,
         job: key.job.name,
         reserved,
-        recommended: reserved.filter(|_| has_all_copies).and_then(|it| recommend(&series.total, it, copies)),
+        recommended,
         ..series
     }
 }
 
 fn point(start: u64, totals: &UsageTotals) -> UsagePoint {
-    let (seconds, bytes) = (totals.seconds.max(1), |kib: u64| kib.saturating_mul(1024));
+    let seconds = totals.seconds.max(1);
+    let bytes = |kib: u64| kib.saturating_mul(1024);
+
     UsagePoint {
         at: Timestamp(start.saturating_mul(1000)),
         sampled_ms: totals.seconds.saturating_mul(1000),
         cpu_millis: totals.cpu_ms / seconds,
         peak_cpu_millis: totals.peak_cpu_millis,
         limit_cpu_millis: Some(totals.limit_cpu_millis).filter(|limit| *limit > 0),
+        // 10 ms per second are one percent.
         throttled_percent: totals.throttled_ms / seconds / 10,
         used_bytes: bytes(totals.kib_seconds / seconds),
         peak_bytes: bytes(totals.peak_kib),

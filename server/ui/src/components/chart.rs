@@ -43,6 +43,7 @@ impl Chart<'_> {
         self.points.iter().filter_map(value).max().unwrap_or(0)
     }
 
+    /// Returns the value at the upper edge. It is at least 2, so that the labels of the axis differ.
     fn top(&self) -> u64 {
         let levels = self.levels.iter().map(|(_, value)| *value);
         self.lines.iter().map(|line| self.highest(line)).chain(levels).fold(2, u64::max)
@@ -57,31 +58,52 @@ impl Chart<'_> {
         [from.0, from.0.midpoint(to.0), to.0].map(|at| Time::short(Timestamp(at)))
     }
 
-    /// Returns the CSS class, the legend and the SVG path of each line and level.
-    fn paths(&self) -> Vec<(String, String, String)> {
-        let top = u128::from(self.top());
-        let y = |value: u64| HEIGHT - (u128::from(value) * u128::from(HEIGHT) / top) as u64;
-        let lines = self.lines.iter().enumerate().map(|(index, line @ (label, value))| {
-            let (mut path, mut next_at) = (String::new(), None);
-            for (at, value) in self.points.iter().filter_map(|point| Some((point.at, value(point)?))) {
-                let end = Timestamp(at.0.saturating_add(self.view.step_ms));
-                let is_continued = next_at.replace(end) == Some(at);
-                let start = if is_continued { "V".to_owned() } else { format!("M{} ", self.x(at)) };
-                path += &format!("{start}{}H{}", y(value), self.x(end));
-            }
-            (format!("line{index}"), format!("{label}, up to {}", (self.show)(self.highest(line))), path)
-        });
-        let levels = self.levels.iter().map(|(label, value)| {
-            let legend = format!("{label} {}", (self.show)(*value));
-            (format!("level {label}"), legend, format!("M0 {}h{WIDTH}", y(*value)))
-        });
-        lines.chain(levels).collect()
+    fn y(value: u64, top: u64) -> u64 {
+        HEIGHT - (u128::from(value) * u128::from(HEIGHT) / u128::from(top)) as u64
     }
 
+    /// Returns the CSS class, the legend and the SVG path of each line and level.
+    fn paths(&self) -> Vec<(String, String, String)> {
+        let top = self.top();
+        let mut paths = Vec::new();
+
+        for (index, line) in self.lines.iter().enumerate() {
+            let (label, _) = line;
+            let legend = format!("{label}, up to {}", (self.show)(self.highest(line)));
+            paths.push((format!("line{index}"), legend, self.line_path(line, top)));
+        }
+        for (label, value) in &self.levels {
+            let legend = format!("{label} {}", (self.show)(*value));
+            paths.push((format!("level {label}"), legend, format!("M0 {}h{WIDTH}", Self::y(*value, top))));
+        }
+        paths
+    }
+
+    /// Draws each point as a horizontal segment. Adjacent segments are joined, and a missing point leaves a gap.
+    fn line_path(&self, (_, value_at): &Line, top: u64) -> String {
+        let mut path = String::new();
+        let mut previous_end = None;
+        for point in self.points {
+            let Some(value) = value_at(point) else { continue };
+            let end = Timestamp(point.at.0.saturating_add(self.view.step_ms));
+
+            let is_continued = previous_end == Some(point.at);
+            let start = if is_continued { "V".to_owned() } else { format!("M{} ", self.x(point.at)) };
+            path += &format!("{start}{}H{}", Self::y(value, top), self.x(end));
+            previous_end = Some(end);
+        }
+        path
+    }
+
+    /// Returns the position, the color and the event of each mark. The last of the events that share a mark wins.
     fn marks(&self) -> impl Iterator<Item = (u64, Tone, &Event)> {
-        let visible = self.events.iter().filter(|event| event.time >= self.view.from);
-        let marks = visible.filter_map(|event| Some((self.x(event.time), mark(event)?, event)));
-        BTreeMap::from_iter(marks.map(|mark| ((mark.1 as u8, mark.0 / MARK_SPACING), mark))).into_values()
+        let mut marks = BTreeMap::new();
+        for event in self.events.iter().filter(|event| event.time >= self.view.from) {
+            let Some(tone) = mark(event) else { continue };
+            let x = self.x(event.time);
+            marks.insert((tone as u8, x / MARK_SPACING), (x, tone, event));
+        }
+        marks.into_values()
     }
 }
 
@@ -93,7 +115,8 @@ fn mark(event: &Event) -> Option<Tone> {
         EventKind::TaskExited if event.reason == Reason::Oom => Some(Tone::Bad),
         EventKind::TaskExited if event.severity > Severity::Info => Some(Tone::Warn),
         EventKind::AllocLost | EventKind::NodeLost => Some(Tone::Warn),
-        _ => (event.reason == Reason::Restarted).then_some(Tone::Warn),
+        _ if event.reason == Reason::Restarted => Some(Tone::Warn),
+        _ => None,
     }
 }
 

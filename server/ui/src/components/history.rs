@@ -1,4 +1,4 @@
-//! What happened to an object, and why it is in its current state.
+//! The timeline of an object's events, and the explanation of its current state.
 
 use askama::Template;
 use proto::model::{Event, Severity};
@@ -52,8 +52,12 @@ impl<'a> Why<'a> {
 
     /// Returns the line with the newest output of a failure, if the object has a problem.
     fn latest_output(&self) -> Option<&ExplanationLine> {
+        if self.tone != Tone::Bad {
+            return None;
+        }
+
         let lines = self.view.past.iter().chain(&self.view.present);
-        lines.filter(|line| self.tone == Tone::Bad && !line.tail.is_empty()).max_by_key(|line| line.at)
+        lines.filter(|line| !line.tail.is_empty()).max_by_key(|line| line.at)
     }
 
     /// Returns the headings and lines that are folded away. The next steps of a problem are always visible.

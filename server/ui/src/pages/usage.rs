@@ -13,25 +13,52 @@ use super::job_header::JobHeader;
 use crate::components::{Chart, Empty, Line, Prose, RouteTable, url};
 use crate::layout::{Page, Section};
 
-/// The name of each range, and its length and step in minutes.
-pub const RANGES: [(&str, u64, u64); 5] =
-    [("1h", 60, 1), ("6h", 360, 2), ("24h", 1440, 10), ("7d", 10_080, 60), ("30d", 43_200, 240)];
+/// A period that the charts can show. It ends now.
+#[derive(Clone, Copy, Debug)]
+pub struct TimeRange {
+    pub name: &'static str,
+    pub length: Duration,
+    pub step: Duration,
+}
+
+const DEFAULT_RANGE: TimeRange = TimeRange::new("24h", 24, 10);
+pub const RANGES: [TimeRange; 5] = [
+    TimeRange::new("1h", 1, 1),
+    TimeRange::new("6h", 6, 2),
+    DEFAULT_RANGE,
+    TimeRange::new("7d", 7 * 24, 60),
+    TimeRange::new("30d", 30 * 24, 240),
+];
+
+impl TimeRange {
+    const fn new(name: &'static str, hours: u64, step_minutes: u64) -> Self {
+        Self { name, length: Duration::from_secs(hours * 3600), step: Duration::from_secs(step_minutes * 60) }
+    }
+
+    #[must_use]
+    pub fn named_or_default(name: &str) -> Self {
+        RANGES.into_iter().find(|range| range.name == name).unwrap_or(DEFAULT_RANGE)
+    }
+}
+
 /// The most series with charts. A list selects the others.
 const SERIES_SHOWN: usize = 6;
 
-const CPU: &[Line] =
-    &[("mean", |it| sampled(it, it.cpu_millis)), ("peak", |it| sampled(it, it.peak_cpu_millis))];
+const CPU: &[Line] = &[
+    ("mean", |point| sampled(point, point.cpu_millis)),
+    ("peak", |point| sampled(point, point.peak_cpu_millis)),
+];
 const SPACE: &[Line] =
-    &[("mean", |it| sampled(it, it.used_bytes)), ("peak", |it| sampled(it, it.peak_bytes))];
-const THROTTLING: &[Line] = &[("time paused", |it| sampled(it, it.throttled_percent))];
+    &[("mean", |point| sampled(point, point.used_bytes)), ("peak", |point| sampled(point, point.peak_bytes))];
+const THROTTLING: &[Line] = &[("time paused", |point| sampled(point, point.throttled_percent))];
 const REQUESTS: &[Line] = &[
-    ("all", |it| Some(it.requests)),
-    ("4xx", |it| Some(it.client_errors)),
-    ("5xx", |it| Some(it.server_errors)),
+    ("all", |point| Some(point.requests)),
+    ("4xx", |point| Some(point.client_errors)),
+    ("5xx", |point| Some(point.server_errors)),
 ];
 const LATENCY: &[Line] = &[
-    ("mean", |it| (it.requests > 0).then_some(it.latency_us)),
-    ("peak", |it| (it.requests > 0).then_some(it.peak_latency_us)),
+    ("mean", |point| (point.requests > 0).then_some(point.latency_us)),
+    ("peak", |point| (point.requests > 0).then_some(point.peak_latency_us)),
 ];
 
 /// A task that was killed between two samples has a point with nothing but its OOM kills.
@@ -52,9 +79,9 @@ impl Subject {
     #[must_use]
     pub fn job(&self) -> (&str, &str) {
         match self {
-            Self::Job(it) => (&it.job.summary.namespace, &it.job.summary.name),
-            Self::Alloc(it) => (&it.alloc.namespace, &it.alloc.job),
-            Self::Route(it) => (&it.namespace, &it.job),
+            Self::Job(header) => (&header.job.summary.namespace, &header.job.summary.name),
+            Self::Alloc(header) => (&header.alloc.namespace, &header.alloc.job),
+            Self::Route(route) => (&route.namespace, &route.job),
             Self::Node(_) => ("", ""),
         }
     }
@@ -63,7 +90,7 @@ impl Subject {
     pub fn node(&self) -> &str {
         match self {
             Self::Node(name) => name,
-            Self::Alloc(it) => &it.alloc.node_name,
+            Self::Alloc(header) => &header.alloc.node_name,
             Self::Job(_) | Self::Route(_) => "",
         }
     }
@@ -102,43 +129,72 @@ impl Usage<'_> {
     }
 
     fn shown(&self) -> Vec<&UsageSeries> {
-        let mut shown: Vec<_> =
-            self.view.series.iter().filter(|it| self.only.is_empty() || it.name == self.only).collect();
+        let mut shown: Vec<_> = self
+            .view
+            .series
+            .iter()
+            .filter(|series| self.only.is_empty() || series.name == self.only)
+            .collect();
+        // Disks come last, because they are the first to be left out.
         shown.sort_by_key(|series| is_disk(series));
         shown.truncate(SERIES_SHOWN);
         shown
     }
 
     fn charts<'s>(&'s self, series: &'s UsageSeries, link: &'s str) -> Vec<Chart<'s>> {
-        let (view, events, points) = (self.view, &self.events[..], &series.points[..]);
-        let latest = points.iter().rfind(|point| point.sampled_ms > 0).unwrap_or(&series.total);
-        let chart = |title, lines, show: fn(u64) -> String, [reserved, limit]: [Option<u64>; 2]| {
-            let levels = [
-                ("reserved", reserved.filter(|_| reserved != limit)),
-                (if series.job.is_empty() { "size" } else { "limit" }, limit),
-            ];
-            let levels = levels.into_iter().filter_map(|(label, value)| Some((label, value?))).collect();
-            Chart { title, view, points, lines, levels, show, events, link }
+        let points = &series.points[..];
+        let chart = |title, lines, show: fn(u64) -> String, levels| Chart {
+            title,
+            view: self.view,
+            points,
+            lines,
+            levels,
+            show,
+            events: &self.events[..],
+            link,
         };
+
         if matches!(self.subject, Subject::Route(_)) {
             return vec![
-                chart("Requests", REQUESTS, |count| count.to_string(), [None; 2]),
-                chart("Latency", LATENCY, |micros| format!("{:.1} ms", micros as f64 / 1000.0), [None; 2]),
+                chart("Requests", REQUESTS, |count| count.to_string(), Vec::new()),
+                chart("Latency", LATENCY, |micros| format!("{:.1} ms", micros as f64 / 1000.0), Vec::new()),
             ];
         }
-        let space = |title| {
-            chart(title, SPACE, size, [series.reserved.map(|it| it.memory_bytes), latest.limit_bytes])
-        };
+
+        let latest = points.iter().rfind(|point| point.sampled_ms > 0).unwrap_or(&series.total);
+        let reserved_bytes = series.reserved.map(|reserved| reserved.memory_bytes);
+        let space_levels = levels(series, reserved_bytes, latest.limit_bytes);
         if is_disk(series) {
-            return vec![space("Disk space")];
+            return vec![chart("Disk space", SPACE, size, space_levels)];
         }
-        let levels = [series.reserved.map(|it| it.cpu_millis), latest.limit_cpu_millis];
-        let cpu = chart("CPU", CPU, |millis| format!("{millis}m"), levels);
-        let is_throttled = points.iter().any(|point| point.throttled_percent > 0);
-        let throttling = is_throttled
-            .then(|| chart("CPU throttling", THROTTLING, |percent| format!("{percent}%"), [None; 2]));
-        [cpu, space("Memory")].into_iter().chain(throttling).collect()
+
+        let reserved_millis = series.reserved.map(|reserved| reserved.cpu_millis);
+        let cpu_levels = levels(series, reserved_millis, latest.limit_cpu_millis);
+        let mut charts = vec![
+            chart("CPU", CPU, |millis| format!("{millis}m"), cpu_levels),
+            chart("Memory", SPACE, size, space_levels),
+        ];
+        if points.iter().any(|point| point.throttled_percent > 0) {
+            charts.push(chart("CPU throttling", THROTTLING, |percent| format!("{percent}%"), Vec::new()));
+        }
+        charts
     }
+}
+
+/// Returns the horizontal lines of a chart. A reservation that equals the limit has no line of its own.
+fn levels(series: &UsageSeries, reserved: Option<u64>, limit: Option<u64>) -> Vec<(&'static str, u64)> {
+    let mut levels = Vec::new();
+    if let Some(value) = reserved
+        && reserved != limit
+    {
+        levels.push(("reserved", value));
+    }
+    if let Some(value) = limit {
+        // The limit of a node or a disk is its size.
+        let label = if series.job.is_empty() { "size" } else { "limit" };
+        levels.push((label, value));
+    }
+    levels
 }
 
 fn is_disk(series: &UsageSeries) -> bool {

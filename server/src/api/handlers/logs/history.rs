@@ -32,7 +32,9 @@ pub(super) async fn read(reader: LogReader) {
         );
         reader.notify(notice_chunk(notice, false)).await;
     }
-    let (mut unreadable, mut broken) = (Unreadable::default(), Vec::new());
+
+    let mut unreadable = Unreadable::default();
+    let mut broken = Vec::new();
     let request =
         |source: &Source<'_>| source.request(reader.requester.clone(), LogRange::of(&reader.query), false);
     for batch in found.sources.chunks(LOG_MERGED) {
@@ -44,9 +46,11 @@ pub(super) async fn read(reader: LogReader) {
                 Err(error) => unreadable.record(source.node, source.name(), &error, source.superseded),
             }
         }
+
         merge(&mut inputs, Batcher::new(reader.sender.clone(), reader.query.timestamps)).await;
         broken.extend(inputs.into_iter().filter_map(|input| input.into_error_notice(&reader)));
     }
+
     let notices = unreadable.into_notices(&reader.cluster.snapshot(), now());
     for notice in broken.into_iter().chain(notices) {
         reader.notify(notice).await;
@@ -56,9 +60,11 @@ pub(super) async fn read(reader: LogReader) {
 async fn merge(inputs: &mut [MergeInput], mut batcher: Batcher) {
     loop {
         for input in inputs.iter_mut().filter(|input| input.needs_fill()) {
+            // The read may wait for a slow node, so send the finished lines first.
             batcher.flush().await;
             input.fill().await;
         }
+
         let first = inputs.iter_mut().filter(|input| !input.ready.is_empty()).min_by_key(|input| input.key());
         let Some(input) = first else { break };
         if let Some(lines) = input.take() {
