@@ -211,7 +211,9 @@ impl Backends {
             Some(progress) => progress.delivered_at().max(sent_at).elapsed(),
             None => sent_at.elapsed(),
         };
-        while let Some(left) = limit.checked_sub(waited()) {
+        while let Some(left) = limit.checked_sub(waited())
+            && !left.is_zero()
+        {
             if let Ok(result) = timeout(left, &mut response).await {
                 return Ok(result);
             }
