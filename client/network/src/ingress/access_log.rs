@@ -95,6 +95,13 @@ impl AccessLog {
         Ok(log)
     }
 
+    /// Returns a log without files, and the receiver of its lines.
+    #[cfg(test)]
+    pub(super) fn in_memory() -> (Self, Receiver<Vec<u8>>) {
+        let (lines, queue) = sync_channel(QUEUE_LINES);
+        (Self { lines, last_loss: watch::Sender::default() }, queue)
+    }
+
     pub(super) fn write(&self, entry: Entry, status: u16, latency: Duration) {
         let entry = Entry { status, latency_ms: latency.as_millis(), ..entry };
         // Strings and numbers always serialize.

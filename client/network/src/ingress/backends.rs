@@ -262,6 +262,12 @@ impl Backends {
         }
     }
 
+    /// Adds an idle connection to a ready copy, so that the next request needs no socket.
+    #[cfg(test)]
+    pub(super) fn add_idle(&self, alloc: AllocId, port: &str, sender: Sender) {
+        self.put_idle(Connection { sender, alloc: Some(alloc), port: Some(port.to_owned()) });
+    }
+
     /// Tries to connect until [`HOLD_TIMEOUT`] after the start of the request or of the group's outage, whichever
     /// is earlier. During a long outage, requests therefore fail at once.
     async fn wait_for_copy(

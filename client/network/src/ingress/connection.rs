@@ -107,7 +107,7 @@ impl Ingress {
     }
 
     /// Answers the requests of a connection until it ends or is idle.
-    async fn serve_http(
+    pub(super) async fn serve_http(
         self: &Arc<Self>,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         peer: Arc<Peer>,

@@ -12,6 +12,8 @@ mod outcome;
 mod probes;
 mod request;
 mod routes;
+#[cfg(test)]
+mod tests;
 
 use std::convert::Infallible;
 use std::io;
