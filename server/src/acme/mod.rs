@@ -2,6 +2,8 @@
 
 mod http_client;
 mod order;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
