@@ -7,16 +7,12 @@ mod rollout;
 
 use std::path::PathBuf;
 
-use proto::api::EncodedJob;
-use proto::api::jobs::PlanJob;
-use proto::error::{Error, Kind};
 use proto::ids::JobKey;
-use proto::model::Job;
 use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan, RunsPreview};
 use similar::{ChangeTag, TextDiff};
 
-use super::run::{ImageUpdates, image_lines, ownership, prune};
-use crate::api_client::{Servers, with_servers};
+use super::run::{ImageUpdates, image_lines, ownership, plan_one_of, prune};
+use crate::api_client::with_servers;
 use crate::config::docker_socket::DockerSocket;
 use crate::exit::{Exit, Failure};
 use crate::files;
@@ -120,34 +116,6 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         }
     }
     Ok(if changes && args.exit_code { EXIT_CHANGED } else { Exit::SUCCESS })
-}
-
-pub async fn fetch_plan(servers: &Servers, job: &Job, images: &ImageUpdates) -> Result<Plan, Error> {
-    let (images, namespaces) = (images.of(&job.key), images.namespaces());
-    servers.send(&PlanJob { job: EncodedJob(job.clone()), images, namespaces }).await
-}
-
-/// Plans `job`. If it is refused, the error also lists the refusals of the other `jobs`, so that one run names all missing secrets.
-pub(super) async fn plan_one_of(
-    servers: &Servers,
-    job: &Job,
-    jobs: &[Job],
-    images: &ImageUpdates,
-) -> Result<Plan, Error> {
-    let mut error = match fetch_plan(servers, job, images).await {
-        Err(error) if error.kind == Kind::Refused => error,
-        result => return result,
-    };
-    for other in jobs.iter().filter(|other| other.key != job.key) {
-        match fetch_plan(servers, other, images).await {
-            Ok(_) => {}
-            Err(refusal) if refusal.kind == Kind::Refused => {
-                error.details.push(format!("{}: {}", other.key, refusal.message))
-            }
-            Err(_) => break,
-        }
-    }
-    Err(error)
 }
 
 fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {

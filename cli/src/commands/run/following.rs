@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use proto::units::parse_duration;
 
-use super::report::{self, Report};
-use super::submit::Submitted;
+use super::print;
+use super::report::Report;
+use super::submitted::Submitted;
 use super::watch::{FollowOptions, Timeout, watch};
 use crate::api_client::Servers;
 use crate::commands::write_result::job_placement_lines;
@@ -68,13 +69,13 @@ impl FollowArgs {
         progress: &mut Progress,
     ) -> Result<Exit, Failure> {
         if self.detach {
-            return report::detached(submitted, progress);
+            return print::detached(submitted, progress);
         }
         let reports = tokio::select! {
             reports = watch(servers, submitted, options, progress) => reports?,
-            _ = tokio::signal::ctrl_c() => return report::interrupted(submitted, progress),
+            _ = tokio::signal::ctrl_c() => return print::interrupted(submitted, progress),
         };
-        let exit = report::finish(&reports, options.pass_exit_code, progress)?;
+        let exit = print::finish(&reports, options.pass_exit_code, progress)?;
         let outdated =
             reports.iter().filter(|_| options.needs_all_copies).filter_map(Report::outdated_copies);
         let errors: Vec<_> = outdated.collect();

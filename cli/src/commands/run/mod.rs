@@ -7,12 +7,18 @@ pub mod prune;
 pub mod target;
 
 mod build;
+mod existing;
+mod exit_code;
 mod following;
 mod images;
+mod json;
 mod local_node;
 mod next_steps;
+mod planning;
+mod print;
 mod report;
 mod submit;
+mod submitted;
 mod take_over;
 mod watch;
 
@@ -24,8 +30,10 @@ use proto::model::Job;
 
 pub use following::FollowArgs;
 pub use images::{ImageUpdates, image_lines};
+pub use planning::plan_one_of;
 pub use report::{FollowResult, Report};
-pub use submit::{OnExisting, Submitted, submit};
+pub use submit::{OnExisting, submit};
+pub use submitted::Submitted;
 pub use watch::{FollowOptions, Timeout, watch};
 
 use crate::api_client::{Servers, read, with_servers};

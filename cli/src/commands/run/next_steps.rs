@@ -3,24 +3,10 @@
 use proto::view::ServiceName;
 
 use super::report::{FollowResult, Report};
-use crate::commands::ingress::status::describe;
 use crate::follow::Outcome;
-use crate::output::{Progress, Tone};
 
 /// The most service names in the output. `minijob service list` has the others.
 const NAMES_SHOWN: usize = 3;
-
-impl Report {
-    /// Prints the success message of a job that has succeeded, its URLs, and the reasons why they do not work.
-    pub fn print_success(&self, progress: &mut Progress) {
-        self.success_line().iter().for_each(|line| progress.line(line));
-        let routes = || self.last.iter().filter(|_| self.is_success()).flat_map(|status| &status.routes);
-        routes().for_each(|route| progress.text(&format!("{}: {}", self.key, describe(route))));
-        let mut problems: Vec<_> = routes().filter_map(|route| route.problem.as_ref()).collect();
-        problems.dedup();
-        problems.into_iter().for_each(|problem| progress.toned(Tone::Warn, format!("warning: {problem}")));
-    }
-}
 
 pub(super) fn next_steps(report: &Report) -> Vec<String> {
     let key = &report.key;

@@ -8,11 +8,11 @@ use std::path::Path;
 use proto::error::{Error, Kind};
 use proto::model::{Group, ImageName, Job, Origin, Task};
 
-use super::ImageUpdates;
+use super::existing::{Existing, existing_job};
+use super::images::ImageUpdates;
 use super::local_node::is_this_host;
-use super::target::{self, Existing};
+use super::planning::fetch_plan;
 use crate::api_client::{Servers, read};
-use crate::commands::plan::fetch_plan;
 use crate::output::Stderr;
 
 /// Checks that each job may update the existing job of its name, and completes its origin. `node` is the value of
@@ -39,7 +39,7 @@ pub async fn check(
             let nodes = read::nodes(servers, None).await?.view.items;
             let local: Vec<String> = nodes.into_iter().filter(is_this_host).map(|node| node.name).collect();
             origin.node = local.first().cloned();
-            if let Some(existing) = target::existing_job(servers, job).await?
+            if let Some(existing) = existing_job(servers, job).await?
                 && !replace
                 && is_foreign(&existing, (job, &origin), &local, node)
             {

@@ -8,7 +8,7 @@ use proto::ids::JobKey;
 use proto::model::Job;
 use proto::view::{Health, JobSummary};
 
-use super::report;
+use super::print;
 use crate::api_client::{Servers, read};
 use crate::commands::stop::stop;
 use crate::commands::write_result::interrupted_at;
@@ -178,12 +178,12 @@ pub(super) async fn prune(
     let keys: &[JobKey] = &removed.iter().map(|it| it.key.clone()).collect::<Vec<_>>();
     for (done, key) in keys.iter().enumerate() {
         if let Err(mut error) = stop(servers, &key.namespace, &key.name, false).await {
-            report::unfinished(&keys[done..], &error, "not_pruned", progress);
+            print::unfinished(&keys[done..], &error, "not_pruned", progress);
             error.message = format!("the files were submitted, but pruning failed: {}", error.message);
             return Err(interrupted_at(error, key, keys, done, "stopped").into());
         }
         progress.toned(Tone::Warn, format!("{key}: stopping, no longer defined in the directory"));
-        report::bare_outcome(key, "pruned", progress);
+        print::bare_outcome(key, "pruned", progress);
     }
     Ok(())
 }
@@ -192,6 +192,6 @@ pub(super) async fn prune(
 pub(super) fn skip(removed: &[Removed], progress: &mut Progress) {
     for Removed { key, .. } in removed {
         progress.toned(Tone::Warn, format!("{key}: not pruned, because not all jobs are healthy"));
-        report::bare_outcome(key, "not_pruned", progress);
+        print::bare_outcome(key, "not_pruned", progress);
     }
 }

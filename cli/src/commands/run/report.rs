@@ -1,18 +1,15 @@
-//! Reports the outcome of a followed job as text, JSON and an exit code.
+//! The outcome of a followed job, and the messages that describe it.
 
 use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::{DeploymentStatus, ExitReason};
 use proto::time::{Timestamp, now};
 use proto::view::{DeploymentView, Health, JobStatus, WriteResult};
-use serde::Serialize;
 
-use super::next_steps::next_steps;
-use super::submit::Submitted;
+use crate::commands::ingress::status::describe;
 use crate::commands::runs::schedule_line;
-use crate::exit::{Exit, Failure};
 use crate::follow::{AllocFailure, Outcome};
-use crate::output::{FAILURE_TAIL_LINES, Line, Progress, Tone, count, last_lines, until, with_due_time};
+use crate::output::{FAILURE_TAIL_LINES, Line, Progress, Tone, last_lines, until, with_due_time};
 
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -31,29 +28,6 @@ pub enum FollowResult {
     TimedOut,
 }
 
-/// The output of `run --json`, one line per job: [`WriteResult`] and the outcome. `outcome` is `healthy`,
-/// `complete`, `scheduled`, `awaiting_promotion`, `failed`, `paused`, `rolled_back`, `stopped`, `superseded`, `timeout`,
-/// `submitted` (with `--detach`) or `left` (after Ctrl-C). See [`bare_outcome`] for the lines with `unknown`,
-/// `not_submitted`, `pruned` and `not_pruned`.
-#[derive(Serialize)]
-struct JsonOutput<'a> {
-    namespace: &'a str,
-    name: &'a str,
-    #[serde(flatten)]
-    written: &'a WriteResult,
-    outcome: &'a str,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    reason: String,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    tail: &'a str,
-    /// The deployment of the submitted version.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    deployment: Option<&'a DeploymentView>,
-    /// The automatic rollback of that deployment.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rollback: Option<&'a DeploymentView>,
-}
-
 impl Report {
     /// Returns whether the job became healthy or completed, or its canaries became healthy.
     #[must_use]
@@ -63,6 +37,16 @@ impl Report {
             outcome,
             Outcome::Healthy | Outcome::Complete | Outcome::Scheduled | Outcome::AwaitingPromotion
         )
+    }
+
+    /// Prints the success message of a job that has succeeded, its URLs, and the reasons why they do not work.
+    pub fn print_success(&self, progress: &mut Progress) {
+        self.success_line().iter().for_each(|line| progress.line(line));
+        let routes = || self.last.iter().filter(|_| self.is_success()).flat_map(|status| &status.routes);
+        routes().for_each(|route| progress.text(&format!("{}: {}", self.key, describe(route))));
+        let mut problems: Vec<_> = routes().filter_map(|route| route.problem.as_ref()).collect();
+        problems.dedup();
+        problems.into_iter().for_each(|problem| progress.toned(Tone::Warn, format!("warning: {problem}")));
     }
 
     /// Returns the success message, or `None` if the job did not succeed.
@@ -107,7 +91,7 @@ impl Report {
     }
 
     /// Returns the job's health if a deployment has succeeded while other groups fail or cannot be placed.
-    fn remaining_problem(&self) -> Option<Health> {
+    pub(super) fn remaining_problem(&self) -> Option<Health> {
         let health = self.last.as_ref()?.summary.health;
         let is_deployed = self.result == FollowResult::Finished(Outcome::Healthy);
         (is_deployed && health.is_down()).then_some(health)
@@ -168,58 +152,6 @@ impl Report {
         let job = self.last.as_ref().map(|status| &status.summary).filter(|job| !job.message.is_empty());
         job.map_or_else(String::new, |job| format!(": {}", with_due_time(&job.message, job.next_at, now())))
     }
-
-    fn to_json(&self) -> JsonOutput<'_> {
-        let last = self.last.as_ref().map(|last| &last.summary);
-        let message = || last.map_or_else(String::new, |job| job.message.clone());
-        let (outcome, reason, tail) = match &self.result {
-            FollowResult::TimedOut => ("timeout", message(), ""),
-            FollowResult::Finished(outcome) => match outcome {
-                Outcome::Healthy if self.remaining_problem().is_some() => ("healthy", message(), ""),
-                Outcome::Healthy => ("healthy", String::new(), ""),
-                Outcome::Complete => ("complete", String::new(), ""),
-                Outcome::Scheduled => {
-                    let runs = last.and_then(|job| job.runs.as_ref());
-                    ("scheduled", runs.map(|runs| schedule_line(&self.key, runs)).unwrap_or_default(), "")
-                }
-                Outcome::Failed(failure) => {
-                    ("failed", format!("{}: {}", failure.alloc, failure.message), failure.tail.as_str())
-                }
-                Outcome::AwaitingPromotion => ("awaiting_promotion", String::new(), ""),
-                Outcome::Halted(deployment) => {
-                    let is_paused = deployment.status == DeploymentStatus::Paused;
-                    with_failure(if is_paused { "paused" } else { "failed" }, deployment)
-                }
-                Outcome::RolledBack { failed, .. } => with_failure("rolled_back", failed),
-                Outcome::Stopped => ("stopped", String::new(), ""),
-                Outcome::Superseded(version) => ("superseded", format!("version {version}"), ""),
-            },
-        };
-        let version = self.written.version;
-        let known =
-            || self.last.iter().flat_map(|last| [&last.deployment].into_iter().chain(&last.rolled_back));
-        JsonOutput {
-            reason,
-            tail,
-            deployment: known().find(|deployment| deployment.version == version),
-            rollback: known().find(|deployment| deployment.rollback_of == Some(version)),
-            ..json_output(&self.key, &self.written, outcome)
-        }
-    }
-}
-
-fn json_output<'a>(key: &'a JobKey, written: &'a WriteResult, outcome: &'a str) -> JsonOutput<'a> {
-    let JobKey { namespace, name } = key;
-    let reason = String::new();
-    JsonOutput { namespace, name, written, outcome, reason, tail: "", deployment: None, rollback: None }
-}
-
-/// Returns `outcome` with the cause and the last output of a deployment's failure.
-fn with_failure<'a>(outcome: &'a str, deployment: &'a DeploymentView) -> (&'a str, String, &'a str) {
-    match &deployment.failure {
-        Some(failure) => (outcome, failure.message.clone(), &failure.tail),
-        None => (outcome, deployment.message.clone(), ""),
-    }
 }
 
 fn quoted_output(tail: &str) -> Vec<String> {
@@ -260,80 +192,6 @@ fn rolled_back(key: &JobKey, failed: &DeploymentView, rollback: &DeploymentView)
     error.details(details).hint(format!("run `minijob status {key}` to see which versions are running"))
 }
 
-/// Prints each job's outcome and returns the exit code. With `pass_code`, a failure returns the task's exit
-/// code.
-pub(super) fn finish(reports: &[Report], pass_code: bool, progress: &mut Progress) -> Result<Exit, Failure> {
-    for report in reports {
-        report.print_success(progress);
-        progress.write_json(&report.to_json())?;
-    }
-    for error in reports.iter().filter_map(Report::error) {
-        progress.stderr.error(&error);
-    }
-    if let [only] = reports
-        && only.is_success()
-    {
-        next_steps(only).iter().for_each(|next| progress.text(next));
-    }
-    let succeeded = reports.iter().all(Report::is_success);
-    match task_exit_code(reports).filter(|_| pass_code && !succeeded) {
-        Some(code) => Ok(Exit(code)),
-        None if succeeded => Ok(Exit::SUCCESS),
-        None => Ok(Exit::FAILED),
-    }
-}
-
-/// Reports a failed job that is about to be rolled back.
-pub(super) fn before_rollback(report: &Report, progress: &mut Progress) -> Result<(), Failure> {
-    progress.write_json(&report.to_json())?;
-    let key = &report.key;
-    if let Some(error) = report.error() {
-        let hint =
-            format!("run `minijob logs --all {key}` for its output and `minijob why {key}` for details");
-        progress.stderr.error(&error.hint(hint));
-    }
-    Ok(())
-}
-
-/// Reports jobs that were submitted with `--detach`.
-pub(super) fn detached(submitted: &[Submitted], progress: &mut Progress) -> Result<Exit, Failure> {
-    for submission in submitted {
-        progress.write_json(&json_output(&submission.key, &submission.written, "submitted"))?;
-    }
-    Ok(Exit::SUCCESS)
-}
-
-/// Prints the JSON line of a job for which there is no [`WriteResult`] to show.
-pub(super) fn bare_outcome(key: &JobKey, outcome: &str, progress: &mut Progress) {
-    let line = serde_json::json!({ "namespace": key.namespace, "name": key.name, "outcome": outcome });
-    // A write error must not keep the command from finishing or from reporting its own error.
-    progress.write_json(&line).ok();
-}
-
-/// Prints the JSON lines of the job whose request has failed with `error`, which is the first of `keys`, and of the
-/// jobs after it.
-pub(super) fn unfinished(keys: &[JobKey], error: &Error, outcome: &str, progress: &mut Progress) {
-    for (at, key) in keys.iter().enumerate() {
-        bare_outcome(key, if at == 0 && error.outcome_unknown { "unknown" } else { outcome }, progress);
-    }
-}
-
-/// Reports that Ctrl-C ended the wait and that the jobs keep running.
-pub(super) fn interrupted(submitted: &[Submitted], progress: &mut Progress) -> Result<Exit, Failure> {
-    for submission in submitted {
-        progress.live(&submission.key.to_string(), &[]);
-        progress.write_json(&json_output(&submission.key, &submission.written, "left"))?;
-    }
-    match submitted {
-        [submission] => progress.text(&format!(
-            "{0}: detached; the job keeps running. Check it with `minijob status {0}`",
-            submission.key
-        )),
-        _ => progress.text(&format!("detached from {}; they keep running", count(submitted.len(), "job"))),
-    }
-    Ok(Exit::INTERRUPTED)
-}
-
 /// Summarizes a failure, such as `web.0 failed on n1: exit code 7`.
 fn failure_message(AllocFailure { alloc, node, message, failed_attempts, .. }: &AllocFailure) -> String {
     match failed_attempts {
@@ -361,33 +219,6 @@ fn failure_hint(key: &JobKey, failure: &AllocFailure, now: Timestamp) -> String 
         _ => steps.push(format!("run `minijob logs {}` for the full output", key.qualify(&failure.alloc))),
     }
     steps.join("; ")
-}
-
-/// Returns the exit code of the first failed task, ordered by allocation name. Uses shell conventions for
-/// signals, timeouts and start failures.
-fn task_exit_code(reports: &[Report]) -> Option<u8> {
-    let allocs = reports.iter().filter_map(|report| report.last.as_ref()).flat_map(|status| &status.allocs);
-    let mut failed: Vec<_> = allocs.filter(|alloc| alloc.state == proto::model::AllocState::Failed).collect();
-    failed.sort_by_key(|alloc| (alloc.name.clone(), std::cmp::Reverse(alloc.ended_at)));
-    let ends = failed.iter().flat_map(|alloc| &alloc.tasks).filter_map(crate::follow::failed_exit);
-    // A failed start ends the wait while its allocation is still being retried.
-    let reported = reports.iter().filter_map(|report| match &report.result {
-        FollowResult::Finished(Outcome::Failed(failure)) => failure.reason.as_ref(),
-        _ => None,
-    });
-    let failed_starts = reported.filter(|reason| matches!(reason, ExitReason::StartFailed { .. }));
-    ends.map(|end| &end.reason).chain(failed_starts).map(shell_exit_code).next()
-}
-
-fn shell_exit_code(reason: &ExitReason) -> u8 {
-    match reason {
-        ExitReason::Exit(code) => u8::try_from(*code).unwrap_or(Exit::FAILED.0),
-        ExitReason::Signal(number) => u8::try_from(128 + *number).unwrap_or(Exit::FAILED.0),
-        ExitReason::Oom(_) => 137,
-        ExitReason::Timeout => 124,
-        ExitReason::StartFailed { .. } => 127,
-        _ => Exit::FAILED.0,
-    }
 }
 
 #[cfg(test)]
@@ -442,13 +273,5 @@ mod tests {
         assert_eq!(render(Some(3)), "web.0 not healthy on n1 after 3 attempts: exit code 7");
         assert_eq!(render(Some(1)), "web.0 not healthy on n1 after 1 attempt: exit code 7");
         assert_eq!(render(None), "web.0 failed on n1: exit code 7");
-    }
-
-    #[test]
-    fn exit_reasons_map_to_shell_exit_codes() {
-        assert_eq!(shell_exit_code(&ExitReason::Exit(7)), 7);
-        assert_eq!(shell_exit_code(&ExitReason::Signal(9)), 137);
-        assert_eq!(shell_exit_code(&ExitReason::Timeout), 124);
-        assert_eq!(shell_exit_code(&ExitReason::CheckFailed { message: String::new() }), 1);
     }
 }

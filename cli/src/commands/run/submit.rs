@@ -9,27 +9,13 @@ use proto::ids::{JobKey, JobVersion};
 use proto::model::Job;
 use proto::view::{Health, WriteResult};
 
-use super::{ImageUpdates, image_lines, report};
+use super::images::{ImageUpdates, image_lines};
+use super::planning::{fetch_plan, plan_one_of};
+use super::print;
+use super::submitted::Submitted;
 use crate::api_client::{Servers, read};
-use crate::commands::plan::{fetch_plan, plan_one_of};
 use crate::commands::write_result::{interrupted_at, job_placement_lines};
 use crate::output::{Line, Progress, Tone};
-
-/// A job that the servers have accepted.
-#[derive(Clone, Debug)]
-pub struct Submitted {
-    pub key: JobKey,
-    /// The server's reply.
-    pub written: WriteResult,
-    /// The job's current version, if it has failed and the submission starts its fallback.
-    pub failed_version: Option<JobVersion>,
-}
-
-impl Submitted {
-    pub const fn new(key: JobKey, written: WriteResult) -> Self {
-        Self { key, written, failed_version: None }
-    }
-}
 
 /// How a submission treats an existing job of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,8 +77,8 @@ pub async fn submit(
         };
         let written = written.map_err(|error| {
             if jobs.len() > 1 || error.outcome_unknown {
-                report::detached(&submitted, progress).ok();
-                report::unfinished(&keys[submitted.len()..], &error, "not_submitted", progress);
+                print::detached(&submitted, progress).ok();
+                print::unfinished(&keys[submitted.len()..], &error, "not_submitted", progress);
             }
             interrupted_at(error, &job.key, &keys, submitted.len(), "submitted")
         })?;

@@ -21,11 +21,14 @@ use proto::time::boottime;
 use proto::view::Health;
 use tokio_util::sync::CancellationToken;
 
-use super::report::{self, Report};
+use super::images::ImageUpdates;
+use super::planning::fetch_plan;
+use super::print;
+use super::report::Report;
 use super::submit::{OnExisting, submit};
 use super::watch::{FollowOptions, watch};
 use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers, read};
-use crate::commands::{plan, stop};
+use crate::commands::stop;
 use crate::daemon::Signals;
 use crate::exit::{Exit, Failure};
 use crate::output::{Line, Progress, Tone};
@@ -41,7 +44,7 @@ pub(super) struct Takeover<'a> {
     /// The compose project name.
     pub project: &'a str,
     pub job: &'a Job,
-    pub images: &'a super::ImageUpdates,
+    pub images: &'a ImageUpdates,
     /// The name of the node on this host.
     pub node: &'a str,
     pub message: &'a str,
@@ -74,7 +77,7 @@ impl Takeover<'_> {
         let abort = match self.migrate(is_resumed, &interrupted, progress).await {
             Ok(reports) => {
                 self.local.delete_saved_states(self.project).await?;
-                let exit = report::finish(&reports, false, progress)?;
+                let exit = print::finish(&reports, false, progress)?;
                 self.print_next_steps(progress).await?;
                 return Ok(exit);
             }
@@ -82,7 +85,7 @@ impl Takeover<'_> {
         };
         let outcome = match abort {
             Abort::Interrupted => Ok(Exit::INTERRUPTED),
-            Abort::Unhealthy(report) => report::before_rollback(&report, progress).map(|()| Exit::FAILED),
+            Abort::Unhealthy(report) => print::before_rollback(&report, progress).map(|()| Exit::FAILED),
             Abort::Failed(failure) => Err(failure),
         };
         let rolled_back = self.roll_back(is_resumed, outcome.is_err(), progress).await;
@@ -168,7 +171,7 @@ impl Takeover<'_> {
         // A group that waits for its dependencies would hide any other reason that it cannot be placed.
         let mut at_once = self.job.clone();
         at_once.groups.values_mut().for_each(|group| group.depends_on.clear());
-        let plan = plan::fetch_plan(self.servers, &at_once, self.images).await?;
+        let plan = fetch_plan(self.servers, &at_once, self.images).await?;
         if let Some(waiting) = plan.groups.values().find_map(|group| group.waiting.as_ref()) {
             let message = format!("cannot place {} on {}: {}", self.job.key, self.node, waiting.message);
             return Err(Error::refused(message).hint(waiting.advice.clone()).into());

@@ -10,7 +10,7 @@ use proto::time::{BootTime, boottime, now};
 use proto::view::{Health, JobStatus};
 
 use super::report::{FollowResult, Report};
-use super::submit::Submitted;
+use super::submitted::Submitted;
 use crate::api_client::read::{self, Document};
 use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers, is_transient, pause_for_outage};
 use crate::exit::Failure;

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use import::compose::LocalPath;
-use proto::api::jobs::ListVolumes;
-use proto::error::{Error, Kind};
-use proto::model::{Group, Health, Job, Mount, Origin, VolumeSource};
-use proto::view::{DesiredState, NodeView, VolumeState};
+use proto::error::Error;
+use proto::model::{Group, Job, Mount, VolumeSource};
+use proto::view::NodeView;
 
+use super::existing::{Existing, existing_job};
 use super::local_node::is_this_host;
-use crate::api_client::{Servers, read, with_servers};
+use crate::api_client::{read, with_servers};
 use crate::exit::Failure;
 use crate::files::{self, CheckedFile, Loaded, ReadOptions};
 use crate::global::Global;
@@ -70,49 +70,12 @@ fn add_standby_groups(file: &mut CheckedFile) {
     }
 }
 
-/// The current version of a job that is submitted again.
-pub(super) struct Existing {
-    pub job: Job,
-    pub origin: Origin,
-    /// The node that has the job's volumes.
-    pub bound_node: Option<String>,
-    pub is_stopped: bool,
-    /// The groups that have a live allocation.
-    pub running: BTreeSet<String>,
-}
-
 struct Context<'a> {
     reading: &'a ReadOptions,
     nodes: &'a [NodeView],
     existing: Option<&'a Existing>,
     is_local: bool,
     is_this_host: fn(&NodeView) -> bool,
-}
-
-pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<Existing>, Error> {
-    let (namespace, name) = (&job.key.namespace, &job.key.name);
-    let export = match read::export(servers, &job.key).await {
-        Err(error) if error.kind == Kind::NotFound => return Ok(None),
-        result => result?,
-    };
-    let Some(job) = jobspec::jobfile::parse("", &export.job_file).ok().and_then(|mut jobs| jobs.pop()) else {
-        let error = Error::internal(format!("cannot read the current version of `{}`", job.key));
-        return Err(error.hint("use the same version of minijob as the servers"));
-    };
-    let volumes = servers.send(&ListVolumes { namespace: namespace.clone(), sizes: false }).await?.items;
-    let own =
-        volumes.into_iter().filter(|it| it.is_bound() && it.name.split('.').next() == Some(name.as_str()));
-    // The volumes of a stopped job are also listed as released.
-    let bound_node =
-        own.min_by_key(|volume| volume.state == VolumeState::Released).map(|volume| volume.node_name);
-    let status = read::job_status(servers, namespace, name, None).await?.view;
-    let live = status
-        .allocs
-        .into_iter()
-        .filter(|alloc| alloc.desired == DesiredState::Run && !alloc.state.is_terminal());
-    let running = live.map(|alloc| alloc.group).collect();
-    let (origin, is_stopped) = (export.origin.unwrap_or_default(), status.summary.health == Health::Stopped);
-    Ok(Some(Existing { job, origin, bound_node, is_stopped, running }))
 }
 
 /// Selects the real or the embedded form of a project, and pins the groups that need their host. The result

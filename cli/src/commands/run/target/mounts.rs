@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use proto::model::MountedFiles;
 
-use super::Existing;
+use crate::commands::run::existing::Existing;
 use crate::files::{self, CheckedFile, ReadOptions};
 
 /// The mounts whose content depends on the host and not on the project.

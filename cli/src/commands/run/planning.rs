@@ -1,0 +1,38 @@
+//! Asks the servers what a submission would change.
+
+use proto::api::EncodedJob;
+use proto::api::jobs::PlanJob;
+use proto::error::{Error, Kind};
+use proto::model::Job;
+use proto::view::Plan;
+
+use super::images::ImageUpdates;
+use crate::api_client::Servers;
+
+pub(super) async fn fetch_plan(servers: &Servers, job: &Job, images: &ImageUpdates) -> Result<Plan, Error> {
+    let (images, namespaces) = (images.of(&job.key), images.namespaces());
+    servers.send(&PlanJob { job: EncodedJob(job.clone()), images, namespaces }).await
+}
+
+/// Plans `job`. If it is refused, the error also lists the refusals of the other `jobs`, so that one run names all missing secrets.
+pub async fn plan_one_of(
+    servers: &Servers,
+    job: &Job,
+    jobs: &[Job],
+    images: &ImageUpdates,
+) -> Result<Plan, Error> {
+    let mut error = match fetch_plan(servers, job, images).await {
+        Err(error) if error.kind == Kind::Refused => error,
+        result => return result,
+    };
+    for other in jobs.iter().filter(|other| other.key != job.key) {
+        match fetch_plan(servers, other, images).await {
+            Ok(_) => {}
+            Err(refusal) if refusal.kind == Kind::Refused => {
+                error.details.push(format!("{}: {}", other.key, refusal.message))
+            }
+            Err(_) => break,
+        }
+    }
+    Err(error)
+}
