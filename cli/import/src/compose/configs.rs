@@ -6,8 +6,8 @@ use jobspec::yaml::{did_you_mean, nearest, quote};
 use proto::model::{SecretRef, TaskFile};
 use proto::names;
 
+use super::context::ServiceContext;
 use super::project::Project;
-use super::service::ServiceContext;
 use super::value::Node;
 use super::volumes::{ResolvedMount, Source, bind, has_other_writer};
 

@@ -1,7 +1,7 @@
 //! Compares the converter with `docker-compose config`: every project that Compose accepts is read the same, or
 //! is refused, or has a note that names the key that differs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::corpus::{Disk, corpus, projects};
 use super::*;
+use crate::Note;
 
 /// The environment of both programs.
 const ENVIRONMENT: [(&str, &str); 3] = [("HOME", "/home/user"), ("SET", "a b"), ("EMPTY", "")];

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use jobspec::validate::EMBEDDED_FILE_BYTES;
 use jobspec::yaml::quote;
 
-use super::EnvFile;
 use super::environment::{Environment, add_env_file};
+use super::options::EnvFile;
 use super::project::Project;
 use super::value::Span;
 

@@ -8,11 +8,11 @@ use proto::model::{
     Access, Container, Dependency, Group, JobType, Network, Placement, Port, Program, Protocol, Route, Task,
 };
 
-use super::job::{Services, unique_name};
+use super::converted::{DependsOn, Service, Services};
+use super::naming::unique_name;
 use super::ports::PublishedPort;
 use super::project::Project;
 use super::registration::{PORT_LABEL_SUFFIX, add_services, traefik_labels, uses_registrator};
-use super::service::{DependsOn, Service};
 use super::value::Span;
 use super::{storage, update};
 

@@ -8,19 +8,18 @@ use proto::ids::{DEFAULT_NAMESPACE, JobKey};
 use proto::model::{After, Condition, Job, JobType, Network, Program, RestartOn, Task, after};
 use proto::names;
 
+use super::context::ServiceContext;
+use super::converted::{Service, Services};
 use super::environment::Environment;
 use super::group::{self, Members};
+use super::naming::unique_name;
 use super::project::Project;
-use super::service::{Service, ServiceContext, service};
+use super::service::service;
 use super::value::{Node, Span};
 use super::{keys, permissions, references, traefik, volumes};
-use crate::normalize::free_name;
 
 pub(super) const NO_SERVICES: &str = "the file has no `services`";
 pub(super) const SERVICES_HINT: &str = "for example `services: {web: {image: nginx}}`";
-
-/// The enabled services, keyed by task name.
-pub(super) type Services = BTreeMap<String, Service>;
 
 /// Builds the job and returns it with the position of each group. The result is meaningful only if no error
 /// was recorded.
@@ -74,13 +73,6 @@ pub(super) fn job(
     job.colocate = !project.options.spread && job.groups.values().any(|group| !group.kind.is_per_node());
     permissions::report(project, &job);
     Some((job, spans))
-}
-
-/// Returns a valid minijob name that is based on `preferred` and is not taken.
-pub(super) fn unique_name(preferred: &str, is_taken: impl Fn(&str) -> bool) -> String {
-    let name = names::suggest_name(preferred);
-    let name = if name.is_empty() { "compose".to_owned() } else { name };
-    free_name(name, is_taken)
 }
 
 /// Returns the services that have no profile or an enabled one.

@@ -9,17 +9,22 @@
 mod build;
 mod configs;
 mod container;
+mod context;
+mod converted;
 mod deploy;
 mod dotenv;
 mod environment;
 mod extension;
 mod group;
+mod info;
 mod interpolate;
 mod job;
 mod keys;
 mod load;
 mod merge;
+mod naming;
 mod networks;
+mod options;
 mod permissions;
 mod placement;
 mod ports;
@@ -32,101 +37,21 @@ mod service;
 mod stack;
 mod standby;
 mod storage;
+mod swarm;
 mod traefik;
+mod unquoted;
 mod update;
 mod value;
 mod variables;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
-
 use environment::Environment;
+pub use info::{LocalPath, ProjectInfo};
 use jobspec::yaml::{Inputs, Node, Value};
+pub use options::{EnvFile, Options};
 use project::Project;
-use proto::model::Group;
 
-use super::{Format, Imported, Note, round_trip};
-use crate::image_build::Build;
-
-#[derive(Clone, Debug, Default)]
-pub struct Options {
-    /// The environment variables of the calling process.
-    pub environment: BTreeMap<String, String>,
-    /// The files that replace the project's `.env`. Later files take precedence.
-    pub env_files: Vec<EnvFile>,
-    /// Absolute paths of override files to merge over the first file.
-    pub overrides: Vec<PathBuf>,
-    /// Whether to skip the default override file, which `docker compose up` merges unless `-f` is given.
-    pub skip_default_override: bool,
-    pub profiles: Vec<String>,
-    /// Overrides the project name in the file.
-    pub project: Option<String>,
-    /// Reads the file as `docker stack deploy` does, as the stack of this name. It implies `spread`.
-    pub stack: Option<String>,
-    /// Whether the Traefik labels of containers become routes. The `deploy.labels` of a stack do so anyway.
-    pub traefik_routes: bool,
-    /// Whether the services may run on different nodes.
-    pub spread: bool,
-    /// Whether small files are copied into the job instead of being bind-mounted.
-    pub embed_files: bool,
-    /// The project's directory on the node, if it differs from the directory of the file.
-    pub project_directory: Option<PathBuf>,
-    /// Whether services with Traefik labels are published and registered for Traefik's Consul provider.
-    pub traefik_consul: bool,
-    /// The host to which groups with local paths are pinned. `None` if the caller chooses the node.
-    pub hostname: Option<String>,
-    /// Whether `build` sections are built before the job runs. Otherwise the images must be in a registry.
-    pub builds: bool,
-}
-
-/// A file with variables for interpolation.
-#[derive(Clone, Debug)]
-pub struct EnvFile {
-    /// The name to show in errors.
-    pub name: String,
-    pub text: String,
-}
-
-/// Information about a Compose project that is not part of its job.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ProjectInfo {
-    /// The Compose project name, which labels its containers and prefixes its volume names.
-    pub name: String,
-    /// Whether the name is that of the directory, because nothing else names the project.
-    pub has_derived_name: bool,
-    /// The images to build, if building is enabled.
-    pub builds: Vec<Build>,
-    /// The variables that the project's files use.
-    pub variables: BTreeSet<String>,
-    /// The mounted paths that exist on only one host.
-    pub local_paths: Vec<LocalPath>,
-    /// The container paths of the directories that are copied into the job.
-    pub copied_directories: BTreeSet<String>,
-    /// The group names of the services whose profiles are not enabled.
-    pub skipped_services: BTreeSet<String>,
-    /// Those services as groups with a count of 0, as far as they can be converted. They are not part of the job.
-    pub standby_groups: BTreeMap<String, Box<Group>>,
-}
-
-/// A mounted path that exists on only one host.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocalPath {
-    /// The group that mounts the path.
-    pub group: String,
-    /// The path as written in the file, which may be relative to the project's directory.
-    pub written: String,
-    /// The absolute path on the node.
-    pub path: PathBuf,
-}
-
-impl LocalPath {
-    /// Returns whether the path depends on where the project's directory or the user's home is.
-    #[must_use]
-    pub fn is_relative(&self) -> bool {
-        !self.written.starts_with('/')
-    }
-}
+use super::{Format, Imported, round_trip};
 
 /// Returns whether the top-level keys are those of a Compose file.
 pub(super) fn is_compose(root: &Node) -> bool {

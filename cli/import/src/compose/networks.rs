@@ -6,7 +6,7 @@ use std::str::FromStr;
 use jobspec::yaml::{did_you_mean, nearest, quote};
 use proto::model::{Container, Endpoint, NamedNetwork, Network, Subnet};
 
-use super::job::unique_name;
+use super::naming::unique_name;
 use super::project::Project;
 use super::value::{Key, Node, Value};
 
@@ -188,7 +188,7 @@ impl Project<'_> {
         super::merge::normalize(&mut node);
         let mut labels = self.string_map(&node, "labels");
         if self.is_stack() {
-            labels.insert(super::stack::STACK_LABEL.to_owned(), self.info.name.clone());
+            labels.insert(super::swarm::STACK_LABEL.to_owned(), self.info.name.clone());
             return labels;
         }
         labels.insert("com.docker.compose.project".to_owned(), self.info.name.clone());

@@ -7,8 +7,10 @@ use jobspec::validate::JOB_STORED_BYTES;
 use jobspec::yaml::{Diagnostic, Diagnostics, ERRORS_PER_FILE, Inputs, Mark, Source, quote};
 use proto::units::show_size;
 
+use super::info::ProjectInfo;
+use super::options::Options;
 use super::value::{Node, Span};
-use super::{Note, Options, ProjectInfo};
+use crate::Note;
 use crate::normalize::clean_path;
 
 #[derive(Clone)]

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use jobspec::yaml::{did_you_mean, nearest, quote};
 use proto::model::{Condition, Program, Volume, VolumeSource};
 
-use super::job::Services;
+use super::converted::{DependsOn, Service, Services};
 use super::project::Project;
-use super::service::{DependsOn, Service};
 use super::value::{Node, Span};
 use super::volumes::Source;
 

@@ -5,7 +5,7 @@ use jobspec::validate::rules;
 use proto::model::{Check, Container, Group, HttpProbe, Initial, Probe, Protocol, Service, Task};
 use proto::names;
 
-use super::job::unique_name;
+use super::naming::unique_name;
 use super::project::Project;
 use super::value::Span;
 use crate::duration;
@@ -20,7 +20,7 @@ pub(super) fn add_services(
     project: &mut Project<'_>,
     group: &mut Group,
     task_name: &str,
-    service: &super::service::Service,
+    service: &super::converted::Service,
     ports: &[(String, u16)],
 ) {
     let task = &service.task;

@@ -4,62 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobspec::validate::{Step, docker};
 use jobspec::yaml::quote;
-use proto::model::{
-    Condition, Container, ImageName, NamedNetwork, Placement, Program, Restart, Route, Task, Update,
-};
+use proto::model::{Condition, Container, ImageName, Program, Task};
 
+use super::context::ServiceContext;
+use super::converted::{DependsOn, Service};
 use super::environment::Environment;
-use super::extension::{self, ServiceExtension};
-use super::ports::{PublishedPort, ports};
+use super::extension;
+use super::ports::ports;
 use super::project::Project;
 use super::value::{Node, Span, Value};
-use super::volumes::{MountContext, ResolvedMount, volumes};
+use super::volumes::{MountContext, volumes};
 use super::{build, configs, container, deploy, keys, networks, restart, stack, update, variables};
-
-/// A converted service that has not been assigned to a group yet.
-pub(super) struct Service {
-    /// The name in the Compose file.
-    pub name: String,
-    pub at: Span,
-    pub task: Task,
-    pub restart: Restart,
-    pub ports: Vec<PublishedPort>,
-    /// Each route with the container port that it forwards to.
-    pub routes: Vec<(u16, Route)>,
-    pub volumes: Vec<ResolvedMount>,
-    /// The definitions of the networks that the container joins.
-    pub networks: BTreeMap<String, NamedNetwork>,
-    pub placement: Placement,
-    /// The number of replicas, or `None` for one per node.
-    pub replicas: Option<u32>,
-    /// Whether the service runs to completion.
-    pub is_batch: bool,
-    /// The converted `deploy.update_config` and its position.
-    pub update: Option<(Update, Span)>,
-    pub after: Vec<DependsOn>,
-    /// The service named by `network_mode: service:NAME`.
-    pub network_of: Option<(String, Span)>,
-    /// The entries of `links`, as service name and alias.
-    pub links: Vec<(String, String, Span)>,
-    /// The entries of `volumes_from`, as service name and read-only flag.
-    pub volumes_from: Vec<(String, bool, Span)>,
-    pub extension: ServiceExtension,
-}
-
-pub(super) struct DependsOn {
-    pub service: String,
-    pub at: Span,
-    pub condition: Condition,
-    /// Whether it is an error if the service does not exist.
-    pub is_required: bool,
-    /// Whether the dependent service is replaced when this service changes.
-    pub restarts: bool,
-}
-
-pub(super) struct ServiceContext<'n> {
-    pub env: &'n Environment,
-    pub root: &'n Node,
-}
 
 /// Converts a service. The result is meaningful only if no error was recorded.
 pub(super) fn service(

@@ -9,9 +9,10 @@ use proto::model::{Group, Job, Program, Pull};
 use proto::names::suggest_name;
 
 use super::environment::Environment;
+use super::job;
+use super::options::Options;
 use super::project::Project;
 use super::value::Node;
-use super::{Options, job};
 use crate::round_trip;
 
 /// Returns the groups that can be added to `active`, and records for each service whether it can. `loaded` is

@@ -3,11 +3,11 @@
 use jobspec::yaml::quote;
 use proto::model::{Group, Mount, Program};
 
-use super::LocalPath;
-use super::job::unique_name;
+use super::converted::Service;
+use super::info::LocalPath;
+use super::naming::unique_name;
 use super::permissions::host_path;
 use super::project::Project;
-use super::service::Service;
 use super::value::Span;
 use super::volumes::Source;
 

@@ -1,5 +1,6 @@
 //! Tests that convert whole projects.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::model::{Healthcheck, Port, Protocol, Pull, RestartOn, Rlimit, Task};

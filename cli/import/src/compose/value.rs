@@ -140,7 +140,7 @@ fn convert(node: &yaml::Node, file: usize, is_typed: bool, on_error: &mut OnErro
     let value = match &node.value {
         yaml::Value::Null => Value::Null,
         yaml::Value::Text { text, quoted: false } if is_typed => {
-            Value::Text(super::scalars::reformat(text).unwrap_or_else(|| text.clone()))
+            Value::Text(super::unquoted::reformat(text).unwrap_or_else(|| text.clone()))
         }
         yaml::Value::Text { text, .. } => Value::Text(text.clone()),
         yaml::Value::List(items) => {

@@ -287,7 +287,7 @@ fn resolve_named(
     let (full, external) = project.docker_name(name, definition);
     if !docker::is_volume_name(&full) {
         let hint = match project.is_stack() && full.contains("{{") {
-            true => super::stack::TEMPLATE_MOUNT_HINT,
+            true => super::swarm::TEMPLATE_MOUNT_HINT,
             false => "use only letters, digits, `_`, `-` and `.`",
         };
         return project.reject(key.at, format!("{} is not a valid volume name", quote(&full)), hint);

@@ -3,8 +3,8 @@
 use jobspec::yaml::quote;
 use proto::model::{Container, Network};
 
+use crate::compose::converted::Service;
 use crate::compose::project::Project;
-use crate::compose::service::Service;
 use crate::compose::value::{Node, Value};
 use crate::compose::volumes::Source;
 

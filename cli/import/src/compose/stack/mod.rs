@@ -12,13 +12,11 @@ use jobspec::validate::docker;
 use jobspec::yaml::{PathKind, quote};
 use proto::model::{Container, Program};
 
+use super::converted::Service;
 use super::project::Project;
-use super::service::Service;
+use super::swarm::{STACK_LABEL, TEMPLATE_MOUNT_HINT};
 use super::value::{Node, Value};
 use super::volumes::Source;
-
-/// The label in which Swarm stores the name of the stack.
-pub(super) const STACK_LABEL: &str = "com.docker.stack.namespace";
 
 /// The keys of a service that `docker stack deploy` accepts but does not use.
 const IGNORED: [&str; 19] = [
@@ -117,8 +115,6 @@ pub(super) fn adapt(project: &mut Project<'_>, node: &Node, service: &mut Servic
     }
     differences::of_service(project, node, service);
 }
-
-pub(super) const TEMPLATE_MOUNT_HINT: &str = "for one volume per replica, list only the path in the container, and add `x-minijob: {ephemeral: false}` to the service";
 
 #[cfg(test)]
 mod tests;

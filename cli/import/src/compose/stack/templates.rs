@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use jobspec::yaml::quote;
 
-use super::STACK_LABEL;
+use crate::compose::converted::Service;
 use crate::compose::project::Project;
-use crate::compose::service::Service;
+use crate::compose::swarm::STACK_LABEL;
 use crate::compose::value::{Node, Span};
 use crate::escape_interpolation;
 

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use jobspec::yaml::quote;
 
-use super::KEEP_TRAEFIK;
+use super::refusal::KEEP_TRAEFIK;
 use crate::compose::project::Project;
 use crate::compose::value::{Node, Span};
+
+pub(super) const PORT_OPTION: &str = "loadbalancer.server.port";
 
 /// A router, a Traefik service or a middleware.
 #[derive(Clone)]
@@ -64,7 +66,7 @@ pub(super) fn read(project: &mut Project<'_>, service: &Node) -> Labels {
             // Traefik 1 has one router and one service.
             ["frontend", "rule"] => (&mut labels.routers, "frontend", "rule", upgrade_rule(&value)),
             ["frontend", "entrypoints"] => (&mut labels.routers, "frontend", "entrypoints", value),
-            ["port"] => (&mut labels.services, "backend", super::PORT_OPTION, value),
+            ["port"] => (&mut labels.services, "backend", PORT_OPTION, value),
             ["enable" | "backend"] | ["docker" | "swarm", _] => continue,
             ["constraint-label" | "tags"] => {
                 project

@@ -5,8 +5,8 @@ use proto::model::route::parse_network;
 use proto::model::{Route, RouteTls};
 use proto::names::suggest_name;
 
-use super::Refusal;
 use super::labels::{Object, Objects, local_name};
+use super::refusal::Refusal;
 use crate::compose::project::Project;
 
 /// Ends a cycle of chains.

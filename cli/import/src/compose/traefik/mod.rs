@@ -5,29 +5,25 @@
 
 mod labels;
 mod middlewares;
+mod refusal;
 mod rule;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use jobspec::yaml::quote;
-use labels::{Labels, Object, Objects, is_true, local_name};
+use labels::{Labels, Object, Objects, PORT_OPTION, is_true, local_name};
 use proto::model::{Protocol, Route, RouteTls};
+use refusal::{KEEP_TRAEFIK, Refusal};
 
-use super::job::Services;
+use super::converted::{Service, Services};
 use super::ports::PublishedPort;
 use super::project::Project;
-use super::service::Service;
 use super::value::{Node, Span};
 
-const KEEP_TRAEFIK: &str = "to keep using Traefik for this file, pass `--traefik-consul`";
-const PORT_OPTION: &str = "loadbalancer.server.port";
 /// The usual names of the entry points on ports 80 and 443. Another entry point may be on a private port.
 const HTTP_ENTRY_POINTS: [&str; 2] = ["web", "http"];
 const HTTPS_ENTRY_POINTS: [&str; 4] = ["websecure", "https", "web-secure", "web-secured"];
-
-/// The reason why a router cannot become a route, and the remedy.
-struct Refusal(String, &'static str);
 
 /// A route of a router, before its middlewares are applied.
 struct Candidate<'l> {
