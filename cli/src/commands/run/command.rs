@@ -87,12 +87,9 @@ impl Args {
         default_workdir: Option<&Path>,
         verb: &str,
     ) -> Result<Option<Job>, Error> {
-        let unsupported = [("--check", &self.check), ("--service", &self.service)];
-        if let Some((flag, _)) = unsupported.iter().find(|(_, given)| given.is_some()) {
-            let message = format!("{flag} is not supported yet");
-            return Err(Error::invalid(message).hint("remove the flag"));
-        }
+        self.reject_unsupported_flags()?;
         let Some((program, args)) = self.command.split_first() else { return Ok(None) };
+
         let cwd = std::env::current_dir()
             .map_err(|cause| Error::invalid(format!("cannot determine the current directory: {cause}")))?;
         reject_quoted_command(program, args, &cwd, verb)?;
@@ -101,6 +98,7 @@ impl Args {
             Some(name) => name.clone(),
             None => default_job_name(&program)?,
         };
+
         let task = self.task(&program, args, &reading.compose.env_file, &cwd, default_workdir)?;
         let kind = if self.batch { JobType::Batch } else { JobType::Service };
         let mut group = Group::new(kind, BTreeMap::from([(name.clone(), task)]));
@@ -108,6 +106,7 @@ impl Args {
         group.keeps_count = self.count.is_none();
         group.ports = self.port.iter().cloned().collect();
         group.restart = self.restart_policy(group.restart);
+
         let namespace = global.namespace().unwrap_or(DEFAULT_NAMESPACE).to_owned();
         let key = JobKey { namespace, name: name.clone() };
         let job = Job::new(key, kind, BTreeMap::from([(name, group)]));
@@ -127,6 +126,15 @@ impl Args {
         validate(&job)
     }
 
+    fn reject_unsupported_flags(&self) -> Result<(), Error> {
+        for (flag, value) in [("--check", &self.check), ("--service", &self.service)] {
+            if value.is_some() {
+                return Err(Error::invalid(format!("{flag} is not supported yet")).hint("remove the flag"));
+            }
+        }
+        Ok(())
+    }
+
     fn task(
         &self,
         program: &Path,
@@ -137,11 +145,13 @@ impl Args {
     ) -> Result<Task, Error> {
         let mut task = Task::new(path_to_string(program)?);
         task.args = args.iter().map(|arg| escape_shell_vars(arg)).collect();
+
         for file in env_files {
             let variables = read_env_file(file)?.into_iter();
             task.env.extend(variables.map(|(key, value)| (key, escape_shell_vars(&value))));
         }
         task.env.extend(self.env.iter().map(|(key, value)| (key.clone(), escape_shell_vars(value))));
+
         task.user.clone_from(&self.user);
         let workdir = self.workdir.as_ref().map(|dir| cwd.join(dir));
         let workdir = workdir.as_deref().or(default_workdir).map(path_to_string).transpose()?;
@@ -164,6 +174,7 @@ fn validate(job: &Job) -> Result<Job, Error> {
         let details = diagnostics.0.iter().map(ToString::to_string).collect();
         Error::invalid("the command does not form a valid job").details(details)
     })?;
+
     let job = read.into_iter().next();
     job.ok_or_else(|| Error::internal("the generated job file contains no job"))
 }
@@ -173,17 +184,17 @@ fn reject_quoted_command(program: &str, args: &[String], cwd: &Path, verb: &str)
     if !program.trim().contains(char::is_whitespace) || cwd.join(program).exists() {
         return Ok(());
     }
+
     let shown = shell_quote(&[program]);
     let error = Error::invalid(format!("{shown} contains spaces and is not a program"));
-    let is_for_a_shell = program.contains(['|', '&', ';', '<', '>', '$', '\'', '"', '*', '`']);
-    Err(match (is_for_a_shell, args) {
-        (true, []) => error.hint(format!("run it through a shell: `minijob {verb} -- sh -c {shown}`")),
-        (_, args) => {
-            let words = program.split_whitespace().chain(args.iter().map(String::as_str));
-            let line = shell_quote(&words.collect::<Vec<_>>());
-            error.hint(format!("remove the quotes: `minijob {verb} -- {line}`"))
-        }
-    })
+    let has_shell_syntax = program.contains(['|', '&', ';', '<', '>', '$', '\'', '"', '*', '`']);
+    if has_shell_syntax && args.is_empty() {
+        return Err(error.hint(format!("run it through a shell: `minijob {verb} -- sh -c {shown}`")));
+    }
+
+    let words: Vec<&str> = program.split_whitespace().chain(args.iter().map(String::as_str)).collect();
+    let line = shell_quote(&words);
+    Err(error.hint(format!("remove the quotes: `minijob {verb} -- {line}`")))
 }
 
 /// Makes a program path that contains `/` absolute and removes `.` components. Returns a bare name unchanged.
@@ -213,6 +224,7 @@ fn read_env_file(file: &Path) -> Result<Vec<(String, String)>, Error> {
     if size > envfile::MAX_BYTES as u64 {
         return Err(invalid(&format!("the file is larger than {} bytes", envfile::MAX_BYTES)));
     }
+
     let content = std::fs::read_to_string(file).map_err(|cause| invalid(&cause))?;
     envfile::parse(&content).map_err(|cause| invalid(&cause))
 }
@@ -220,25 +232,26 @@ fn read_env_file(file: &Path) -> Result<Vec<(String, String)>, Error> {
 /// Escapes shell variables such as `${HOME}` so that minijob does not interpolate them. minijob's own
 /// references, such as `${port.http}`, contain a dot and are kept.
 fn escape_shell_vars(text: &str) -> String {
-    let is_reference = |rest: &str| {
-        let word = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
-        let name = rest.split_once('}').and_then(|(name, _)| name.split_once('.'));
-        name.is_some_and(|(family, member)| {
-            !family.is_empty()
-                && family.chars().all(|c| c.is_ascii_lowercase())
-                && !member.is_empty()
-                && member.chars().all(word)
-        })
-    };
     let mut parts = text.split("${");
     let mut escaped = parts.next().unwrap_or_default().to_owned();
     for rest in parts {
         // A preceding `$` means that the reference is already escaped.
         let is_escaped = escaped.ends_with('$');
-        escaped.push_str(if is_escaped || is_reference(rest) { "${" } else { "$${" });
+        escaped.push_str(if is_escaped || starts_with_reference(rest) { "${" } else { "$${" });
         escaped.push_str(rest);
     }
     escaped
+}
+
+/// Returns whether the text after a `${` has the form `family.member}`.
+fn starts_with_reference(text: &str) -> bool {
+    let Some((name, _)) = text.split_once('}') else { return false };
+    let Some((family, member)) = name.split_once('.') else { return false };
+
+    let is_word_char = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+    let is_family = !family.is_empty() && family.chars().all(|c| c.is_ascii_lowercase());
+    let is_member = !member.is_empty() && member.chars().all(is_word_char);
+    is_family && is_member
 }
 
 fn parse_env_var(text: &str) -> Result<(String, String), String> {
@@ -260,9 +273,8 @@ fn parse_restarts(text: &str) -> Result<Restarts, String> {
 }
 
 fn parse_port(text: &str) -> Result<(String, Port), String> {
-    let (name, number) = text.split_once('=').map_or((text, None), |(name, number)| (name, Some(number)));
+    let Some((name, number)) = text.split_once('=') else { return Ok((parse_name(text)?, Port::DYNAMIC)) };
     let name = parse_name(name)?;
-    let Some(number) = number else { return Ok((name, Port::DYNAMIC)) };
     match number.parse() {
         Ok(0) | Err(_) => {
             Err(format!("`{number}` is not a valid port: use {name}=8080, or just {name} for a dynamic port"))

@@ -54,11 +54,13 @@ pub(super) async fn check_compose_conflict(
     if projects.is_empty() || !args.socket.path().exists() {
         return Ok(());
     }
+
     let (local, _scratch) = args.client()?;
     for project in projects {
-        let all = local.containers(&project.name).await.unwrap_or_default();
-        let running = all.iter().filter(|old| old.state.running && !old.is_one_off);
-        let names: Vec<&str> = running.map(|old| old.state.name.as_str()).collect();
+        let containers = local.containers(&project.name).await.unwrap_or_default();
+        let running = containers.iter().filter(|container| container.state.running && !container.is_one_off);
+        let names: Vec<&str> = running.map(|container| container.state.name.as_str()).collect();
+
         if !names.is_empty() && local_node::may_run_locally(servers, jobs).await? {
             let name = &project.name;
             let message =

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use proto::api::jobs::ListVolumes;
 use proto::error::{Error, Kind};
+use proto::ids::JobKey;
 use proto::model::{Health, Job, Origin};
+use proto::view::{DesiredState, VolumeState};
 
 use crate::api_client::{Servers, read};
 
@@ -19,8 +21,9 @@ pub(super) struct Existing {
     pub running: BTreeSet<String>,
 }
 
+/// Reads the current version of `job` from the servers. Returns `None` if there is none.
 pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<Existing>, Error> {
-    let (namespace, name) = (&job.key.namespace, &job.key.name);
+    let JobKey { namespace, name } = &job.key;
     let export = match read::export(servers, &job.key).await {
         Err(error) if error.kind == Kind::NotFound => return Ok(None),
         result => result?,
@@ -29,14 +32,19 @@ pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<
         let error = Error::internal(format!("cannot read the current version of `{}`", job.key));
         return Err(error.hint("use the same version of minijob as the servers"));
     };
+
     let volumes = servers.send(&ListVolumes { namespace: namespace.clone(), sizes: false }).await?.items;
-    let own =
-        volumes.into_iter().filter(|it| it.is_bound() && it.name.split('.').next() == Some(name.as_str()));
+    let own = volumes
+        .into_iter()
+        .filter(|volume| volume.is_bound() && volume.name.split('.').next() == Some(name.as_str()));
     // The volumes of a stopped job are also listed as released.
-    let bound_node = own.min_by_key(|volume| volume.state == "released").map(|volume| volume.node_name);
+    let bound_node = own.min_by_key(|volume| volume.state == VolumeState::Released).map(|volume| volume.node_name);
+
     let status = read::job_status(servers, namespace, name, None).await?.view;
-    let live = status.allocs.into_iter().filter(|alloc| alloc.desired == "run" && !alloc.state.is_terminal());
+    let live = status.allocs.into_iter().filter(|alloc| alloc.desired == DesiredState::Run && !alloc.state.is_terminal());
     let running = live.map(|alloc| alloc.group).collect();
-    let (origin, is_stopped) = (export.origin.unwrap_or_default(), status.summary.health == Health::Stopped);
+    let is_stopped = status.summary.health == Health::Stopped;
+
+    let origin = export.origin.unwrap_or_default();
     Ok(Some(Existing { job, origin, bound_node, is_stopped, running }))
 }

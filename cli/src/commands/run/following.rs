@@ -46,6 +46,7 @@ impl FollowArgs {
         if let Some(placement) = &submission.written.placement {
             job_placement_lines(&submission.key, placement).iter().for_each(|line| progress.line(line));
         }
+
         self.follow(servers, &[submission], self.options(), &mut progress).await
     }
 
@@ -71,15 +72,20 @@ impl FollowArgs {
         if self.detach {
             return print::detached(submitted, progress);
         }
+
         let reports = tokio::select! {
             reports = watch(servers, submitted, options, progress) => reports?,
             _ = tokio::signal::ctrl_c() => return print::interrupted(submitted, progress),
         };
         let exit = print::finish(&reports, options.pass_exit_code, progress)?;
-        let outdated =
-            reports.iter().filter(|_| options.needs_all_copies).filter_map(Report::outdated_copies);
-        let errors: Vec<_> = outdated.collect();
-        errors.iter().for_each(|error| progress.stderr.error(error));
+        if !options.needs_all_copies {
+            return Ok(exit);
+        }
+
+        let errors: Vec<_> = reports.iter().filter_map(Report::outdated_copies).collect();
+        for error in &errors {
+            progress.stderr.error(error);
+        }
         Ok(if errors.is_empty() { exit } else { Exit::FAILED })
     }
 }

@@ -1,4 +1,4 @@
-//! Tells the servers when a job should get the image that its tag now refers to, and prints their answer.
+//! Decides which jobs get the images that their tags now refer to, and formats the servers' notes on images.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,18 +22,23 @@ impl ImageUpdates {
     /// # Errors
     /// `Kind::Invalid` if `pull` is set and no job has an image tag.
     pub async fn new(loaded: &Loaded, pull: bool, socket: &DockerSocket) -> Result<Self, Error> {
-        let (mut updates, mut has_tags) = (BTreeMap::new(), false);
-        let scratch =
-            tempfile::tempdir().ok().filter(|_| !loaded.projects.is_empty() && socket.path().exists());
+        let uses_docker = !loaded.projects.is_empty() && socket.path().exists();
+        // Local images are optional, so a missing scratch directory is treated like a missing Docker daemon.
+        let scratch = if uses_docker { tempfile::tempdir().ok() } else { None };
         let docker = scratch.as_ref().map(|scratch| LocalDocker::new(&socket.path(), scratch.path()));
+
+        let mut updates = BTreeMap::new();
+        let mut has_tags = false;
         for job in &loaded.jobs {
             let follows_local = loaded.compose_jobs.contains(&job.key);
             let mut update = ImageUpdate { pull, follows_local, ..ImageUpdate::default() };
             let tasks = job.groups.values().flat_map(|group| group.tasks.values());
-            for container in tasks.filter_map(|task| task.container()).filter(|it| it.is_pinnable()) {
+            let containers = tasks.filter_map(|task| task.container());
+            for container in containers.filter(|container| container.is_pinnable()) {
                 has_tags = true;
                 // The CLI needs no Docker daemon, so an error means only that this host has no such image.
-                if let Some(docker) = docker.as_ref().filter(|_| follows_local)
+                if follows_local
+                    && let Some(docker) = &docker
                     && let Ok(Some(digest)) = docker.digest(container).await
                 {
                     update.client_digests.insert(container.image.clone(), digest);
@@ -41,6 +46,7 @@ impl ImageUpdates {
             }
             updates.insert(job.key.clone(), update);
         }
+
         if pull && !has_tags {
             let message = "`--pull` has no effect, because no task has an `image` with a tag";
             return Err(Error::invalid(message).hint("remove the flag"));

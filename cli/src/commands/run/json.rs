@@ -32,56 +32,95 @@ pub(super) struct JsonOutput<'a> {
     rollback: Option<&'a DeploymentView>,
 }
 
-impl Report {
-    pub(super) fn to_json(&self) -> JsonOutput<'_> {
-        let last = self.last.as_ref().map(|last| &last.summary);
-        let message = || last.map_or_else(String::new, |job| job.message.clone());
-        let (outcome, reason, tail) = match &self.result {
-            FollowResult::TimedOut => ("timeout", message(), ""),
-            FollowResult::Finished(outcome) => match outcome {
-                Outcome::Healthy if self.remaining_problem().is_some() => ("healthy", message(), ""),
-                Outcome::Healthy => ("healthy", String::new(), ""),
-                Outcome::Complete => ("complete", String::new(), ""),
-                Outcome::Scheduled => {
-                    let runs = last.and_then(|job| job.runs.as_ref());
-                    ("scheduled", runs.map(|runs| schedule_line(&self.key, runs)).unwrap_or_default(), "")
-                }
-                Outcome::Failed(failure) => {
-                    ("failed", format!("{}: {}", failure.alloc, failure.message), failure.tail.as_str())
-                }
-                Outcome::AwaitingPromotion => ("awaiting_promotion", String::new(), ""),
-                Outcome::Halted(deployment) => {
-                    let is_paused = deployment.status == DeploymentStatus::Paused;
-                    with_failure(if is_paused { "paused" } else { "failed" }, deployment)
-                }
-                Outcome::RolledBack { failed, .. } => with_failure("rolled_back", failed),
-                Outcome::Stopped => ("stopped", String::new(), ""),
-                Outcome::Superseded(version) => ("superseded", format!("version {version}"), ""),
-            },
-        };
-        let version = self.written.version;
-        let known =
-            || self.last.iter().flat_map(|last| [&last.deployment].into_iter().chain(&last.rolled_back));
-        JsonOutput {
-            reason,
-            tail,
-            deployment: known().find(|deployment| deployment.version == version),
-            rollback: known().find(|deployment| deployment.rollback_of == Some(version)),
-            ..json_output(&self.key, &self.written, outcome)
+/// The fields of [`JsonOutput`] that describe how following ended.
+struct Conclusion<'a> {
+    outcome: &'static str,
+    reason: String,
+    tail: &'a str,
+}
+
+impl<'a> Conclusion<'a> {
+    fn plain(outcome: &'static str) -> Self {
+        Self::with_reason(outcome, String::new())
+    }
+
+    fn with_reason(outcome: &'static str, reason: String) -> Self {
+        Self { outcome, reason, tail: "" }
+    }
+
+    /// Adds the cause and the last output of a deployment's failure to `outcome`.
+    fn of_deployment(outcome: &'static str, deployment: &'a DeploymentView) -> Self {
+        match &deployment.failure {
+            Some(failure) => Self { outcome, reason: failure.message.clone(), tail: &failure.tail },
+            None => Self::with_reason(outcome, deployment.message.clone()),
         }
     }
 }
 
-pub(super) fn json_output<'a>(key: &'a JobKey, written: &'a WriteResult, outcome: &'a str) -> JsonOutput<'a> {
-    let JobKey { namespace, name } = key;
-    let reason = String::new();
-    JsonOutput { namespace, name, written, outcome, reason, tail: "", deployment: None, rollback: None }
+impl Report {
+    pub(super) fn to_json(&self) -> JsonOutput<'_> {
+        let Conclusion { outcome, reason, tail } = self.conclusion();
+        let version = self.written.version;
+        let deployments =
+            || self.last.iter().flat_map(|last| [&last.deployment].into_iter().chain(&last.rolled_back));
+
+        JsonOutput {
+            reason,
+            tail,
+            deployment: deployments().find(|deployment| deployment.version == version),
+            rollback: deployments().find(|deployment| deployment.rollback_of == Some(version)),
+            ..json_output(&self.key, &self.written, outcome)
+        }
+    }
+
+    fn conclusion(&self) -> Conclusion<'_> {
+        let summary = self.last.as_ref().map(|last| &last.summary);
+        let job_message = || summary.map_or_else(String::new, |job| job.message.clone());
+        let FollowResult::Finished(outcome) = &self.result else {
+            return Conclusion::with_reason("timeout", job_message());
+        };
+
+        match outcome {
+            Outcome::Healthy if self.remaining_problem().is_some() => {
+                Conclusion::with_reason("healthy", job_message())
+            }
+            Outcome::Healthy => Conclusion::plain("healthy"),
+            Outcome::Complete => Conclusion::plain("complete"),
+            Outcome::Scheduled => {
+                let runs = summary.and_then(|job| job.runs.as_ref());
+                let schedule = runs.map(|runs| schedule_line(&self.key, runs)).unwrap_or_default();
+                Conclusion::with_reason("scheduled", schedule)
+            }
+            Outcome::Failed(failure) => Conclusion {
+                outcome: "failed",
+                reason: format!("{}: {}", failure.alloc, failure.message),
+                tail: &failure.tail,
+            },
+            Outcome::AwaitingPromotion => Conclusion::plain("awaiting_promotion"),
+            Outcome::Halted(deployment) if deployment.status == DeploymentStatus::Paused => {
+                Conclusion::of_deployment("paused", deployment)
+            }
+            Outcome::Halted(deployment) => Conclusion::of_deployment("failed", deployment),
+            Outcome::RolledBack { failed, .. } => Conclusion::of_deployment("rolled_back", failed),
+            Outcome::Stopped => Conclusion::plain("stopped"),
+            Outcome::Superseded(version) => {
+                Conclusion::with_reason("superseded", format!("version {version}"))
+            }
+        }
+    }
 }
 
-/// Returns `outcome` with the cause and the last output of a deployment's failure.
-fn with_failure<'a>(outcome: &'a str, deployment: &'a DeploymentView) -> (&'a str, String, &'a str) {
-    match &deployment.failure {
-        Some(failure) => (outcome, failure.message.clone(), &failure.tail),
-        None => (outcome, deployment.message.clone(), ""),
+/// Returns a line without any details of the outcome.
+pub(super) fn json_output<'a>(key: &'a JobKey, written: &'a WriteResult, outcome: &'a str) -> JsonOutput<'a> {
+    let JobKey { namespace, name } = key;
+    JsonOutput {
+        namespace,
+        name,
+        written,
+        outcome,
+        reason: String::new(),
+        tail: "",
+        deployment: None,
+        rollback: None,
     }
 }

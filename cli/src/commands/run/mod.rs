@@ -108,83 +108,100 @@ pub struct Args {
 /// Fails before submitting anything if a file is invalid. Otherwise stops at the first job that the server
 /// rejects.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let mut command = args.command.job(&args.reading, global, None, "run")?;
-    command.iter_mut().for_each(|job| args.reading.pin(job));
-    if let Some(job) = command.as_ref().filter(|_| args.generate) {
-        return Out::new(global).document(&jobspec::jobfile::brief(job)).map(|()| Exit::SUCCESS);
-    }
-    let is_command = command.is_some();
-    let loaded = match command {
-        Some(job) => Loaded::from_job(job),
+    let loaded = match args.command.job(&args.reading, global, None, "run")? {
+        Some(mut job) => {
+            args.reading.pin(&mut job);
+            if args.generate {
+                Out::new(global).document(&jobspec::jobfile::brief(&job))?;
+                return Ok(Exit::SUCCESS);
+            }
+            Loaded::from_job(job)
+        }
         None => read_files(args, global)?,
     };
+
     validate_flags(args, &loaded)?;
     let sets = if args.prune { prune::sets(&args.paths)? } else { prune::Sets::new() };
-    let on_existing = match args.check_version {
-        Some(version) => OnExisting::RequireVersion(version),
-        None if is_command && args.command.name.is_none() => OnExisting::RequireIdentical,
-        None => OnExisting::Update,
-    };
-    loaded.jobs.iter().for_each(|job| warn_unchecked_tasks(job, Stderr::new(global)));
-    loaded
-        .jobs
-        .iter()
-        .flat_map(jobspec::validate::warnings)
-        .for_each(|text| Stderr::new(global).notice(&text));
-    with_servers(global, async |servers| {
-        let stderr = Stderr::new(global);
-        let mut progress = Progress::new(global);
-        if is_command && args.reading.node.is_none() {
-            warn_if_multiple_nodes(&servers, stderr).await;
+    warn_about_jobs(&loaded.jobs, Stderr::new(global));
+
+    with_servers(global, async |servers| deploy(args, loaded, &sets, &servers, global).await)
+}
+
+/// Checks the jobs against the cluster, submits and follows them, and prunes the job sets.
+async fn deploy(
+    args: &Args,
+    loaded: Loaded,
+    sets: &prune::Sets<'_>,
+    servers: &Servers,
+    global: &Global,
+) -> Result<Exit, Failure> {
+    let stderr = Stderr::new(global);
+    let mut progress = Progress::new(global);
+    if args.has_command() && args.reading.node.is_none() {
+        warn_if_multiple_nodes(servers, stderr).await;
+    }
+
+    let images = ImageUpdates::new(&loaded, args.pull, &args.docker.socket).await?;
+    let Loaded { mut jobs, projects, .. } = loaded;
+    ownership::check(servers, &mut jobs, &images, args.reading.node.as_deref(), args.replace, stderr).await?;
+    let removed = prune::find(servers, sets, &jobs, args.replace, stderr).await?;
+
+    if args.docker.take_over || args.docker.build {
+        let takeover_exit =
+            run_docker_steps(args, &mut jobs, &projects, &images, servers, &mut progress).await?;
+        if let Some(exit) = takeover_exit {
+            return Ok(exit);
         }
-        let images = ImageUpdates::new(&loaded, args.pull, &args.docker.socket).await?;
-        let Loaded { mut jobs, projects, .. } = loaded;
-        ownership::check(&servers, &mut jobs, &images, args.reading.node.as_deref(), args.replace, stderr)
-            .await?;
-        let removed = prune::find(&servers, &sets, &jobs, args.replace, stderr).await?;
-        if args.docker.take_over || args.docker.build {
-            let done =
-                run_docker_steps(args, (&mut jobs, &projects), &images, &servers, &mut progress).await?;
-            if let Some(exit) = done {
-                return Ok(exit);
-            }
-        }
-        docker::check_compose_conflict(&args.docker, &jobs, &projects, &servers).await?;
-        let ctrl_c = async { tokio::signal::ctrl_c().await.unwrap_or_default() };
-        let submitted =
-            submit(&servers, &jobs, &images, on_existing, &args.message, ctrl_c, &mut progress).await?;
-        let (first, later): (Vec<_>, Vec<_>) =
-            removed.into_iter().partition(|it| it.is_in_the_way || args.follow.detach);
-        prune::prune(&servers, &first, &mut progress).await?;
-        let needs_alerting =
-            jobs.iter().any(|job| !job.is_batch() || job.has_runs() || !job.alerts.channels.is_empty());
-        if !stderr.is_json() && needs_alerting {
-            alert::print_warnings(&servers, &jobs, stderr).await;
-        }
-        let options = args.follow_options(&jobs, &projects);
-        let result = args.follow.follow(&servers, &submitted, options, &mut progress).await;
-        match result {
-            Ok(Exit::SUCCESS) => prune::prune(&servers, &later, &mut progress).await?,
-            _ => prune::skip(&later, &mut progress),
-        }
-        result
-    })
+    }
+    docker::check_compose_conflict(&args.docker, &jobs, &projects, servers).await?;
+
+    let ctrl_c = async { tokio::signal::ctrl_c().await.unwrap_or_default() };
+    let submitted =
+        submit(servers, &jobs, &images, args.on_existing(), &args.message, ctrl_c, &mut progress).await?;
+
+    // A removed job runs until the submitted jobs are healthy, unless it blocks them or the command does not wait.
+    let (prune_now, prune_later): (Vec<_>, Vec<_>) =
+        removed.into_iter().partition(|job| job.is_in_the_way || args.follow.detach);
+    prune::prune(servers, &prune_now, &mut progress).await?;
+
+    if !stderr.is_json() && jobs.iter().any(needs_alerting) {
+        alert::print_warnings(servers, &jobs, stderr).await;
+    }
+
+    let options = args.follow_options(&jobs, &projects);
+    let result = args.follow.follow(servers, &submitted, options, &mut progress).await;
+    match result {
+        Ok(Exit::SUCCESS) => prune::prune(servers, &prune_later, &mut progress).await?,
+        _ => prune::report_skipped(&prune_later, &mut progress),
+    }
+    result
+}
+
+/// Returns whether a job keeps running unattended, or names alert channels itself.
+fn needs_alerting(job: &Job) -> bool {
+    !job.is_batch() || job.has_runs() || !job.alerts.channels.is_empty()
 }
 
 /// Performs `--build` and `--take-over` with the local Docker daemon. Returns the exit code after a takeover,
 /// or `None` if the jobs still have to be submitted.
 async fn run_docker_steps(
     args: &Args,
-    (jobs, projects): (&mut [Job], &[ProjectInfo]),
+    jobs: &mut [Job],
+    projects: &[ProjectInfo],
     images: &ImageUpdates,
     servers: &Servers,
     progress: &mut Progress,
 ) -> Result<Option<Exit>, Failure> {
     let (local, _scratch) = args.docker.client()?;
     if args.docker.build {
-        build::build(&args.docker, &local, (&mut *jobs, projects), servers, progress).await?;
+        build::build(&args.docker, &local, jobs, projects, servers, progress).await?;
     }
-    let ([job], [project], true) = (jobs, projects, args.docker.take_over) else { return Ok(None) };
+    if !args.docker.take_over {
+        return Ok(None);
+    }
+
+    // `validate_flags` has checked that there is exactly one project.
+    let ([job], [project]) = (jobs, projects) else { return Ok(None) };
     let node = local_node::pin(servers, job, "where the compose project is running").await?;
     let takeover = take_over::Takeover {
         servers,
@@ -200,17 +217,32 @@ async fn run_docker_steps(
 }
 
 impl Args {
+    /// Returns whether the job comes from `-- COMMAND` instead of files.
+    fn has_command(&self) -> bool {
+        !self.command.command.is_empty()
+    }
+
+    fn on_existing(&self) -> OnExisting {
+        match self.check_version {
+            Some(version) => OnExisting::RequireVersion(version),
+            None if self.has_command() && self.command.name.is_none() => OnExisting::RequireIdentical,
+            None => OnExisting::Update,
+        }
+    }
+
     fn follow_options(&self, jobs: &[Job], projects: &[ProjectInfo]) -> FollowOptions {
-        let is_batch = jobs.iter().any(Job::is_batch);
+        let has_batch_job = jobs.iter().any(Job::is_batch);
+        let is_compose_only = projects.len() == jobs.len();
         let timeout = match self.follow.options().timeout {
-            Timeout::Default if self.wait && is_batch => Timeout::Never,
+            Timeout::Default if self.wait && has_batch_job => Timeout::Never,
             timeout => timeout,
         };
+
         FollowOptions {
             timeout,
             wait_for_completion: self.wait,
-            skip_min_healthy_time: projects.len() == jobs.len() && !self.wait,
-            pass_exit_code: self.exit_code && is_batch,
+            skip_min_healthy_time: is_compose_only && !self.wait,
+            pass_exit_code: self.exit_code && has_batch_job,
             ..FollowOptions::default()
         }
     }
@@ -219,6 +251,7 @@ impl Args {
 fn read_files(args: &Args, global: &Global) -> Result<Loaded, Failure> {
     let mut reading = args.reading.clone();
     reading.compose.builds = args.docker.build;
+
     let loaded = target::load(&args.paths, reading, args.docker.pins_to_local_node(), global)?
         .map_err(|error| files::with_command_hint(error, &args.paths, "run"))
         .map_err(|error| files::with_default_hint(error, "nothing was submitted"))?;
@@ -233,38 +266,56 @@ fn validate_flags(args: &Args, loaded: &Loaded) -> Result<(), Error> {
         let message = format!("--check-version requires exactly one job, but {} were given", jobs.len());
         return Err(Error::invalid(message));
     }
-    if args.docker.take_over && (jobs.len(), projects.len()) != (1, 1) {
+
+    let is_single_project = jobs.len() == 1 && projects.len() == 1;
+    if args.docker.take_over && !is_single_project {
         let message = "--take-over requires exactly one docker-compose project";
         return Err(
             Error::invalid(message).hint("pass its file: `minijob run --take-over docker-compose.yml`")
         );
     }
-    if args.wait && (projects.is_empty() || args.exit_code) { require_batch_job(jobs) } else { Ok(()) }
+
+    // For a Compose project, `--wait` alone waits for the end of the deployment, so it needs no batch job.
+    if args.wait && (projects.is_empty() || args.exit_code) {
+        require_batch_job(jobs)?;
+    }
+    Ok(())
 }
 
 /// Rejects `--wait` if none of the jobs is a batch job. Services submitted alongside one are followed until
 /// they are healthy.
 fn require_batch_job(jobs: &[Job]) -> Result<(), Error> {
-    let finishes = |job: &Job| job.is_batch() && !job.has_runs();
-    if let Some(Job { key, .. }) = jobs.iter().find(|job| job.has_runs() && !jobs.iter().any(finishes)) {
+    let starts_batch_job = jobs.iter().any(|job| job.is_batch() && !job.has_runs());
+    if !starts_batch_job && let Some(Job { key, .. }) = jobs.iter().find(|job| job.has_runs()) {
         let message =
             format!("submitting `{key}` starts no run, because the job has a schedule or parameters");
         let hint = format!("omit --wait, then start a run with `minijob trigger {key} --wait`");
         return Err(Error::invalid(message).hint(hint));
     }
-    match jobs.first() {
-        Some(first) if !jobs.iter().any(Job::is_batch) => {
-            let message = format!("`{}` is a service and never finishes", first.key);
-            let hint = "--wait is for batch jobs (`--batch` or `type: batch`); omit it to wait until the service is healthy";
-            Err(Error::invalid(message).hint(hint))
-        }
-        _ => Ok(()),
+
+    if !jobs.iter().any(Job::is_batch)
+        && let Some(first) = jobs.first()
+    {
+        let message = format!("`{}` is a service and never finishes", first.key);
+        let hint = "--wait is for batch jobs (`--batch` or `type: batch`); omit it to wait until the service is healthy";
+        return Err(Error::invalid(message).hint(hint));
+    }
+    Ok(())
+}
+
+fn warn_about_jobs(jobs: &[Job], stderr: Stderr) {
+    for job in jobs {
+        warn_unchecked_tasks(job, stderr);
+    }
+    for warning in jobs.iter().flat_map(jobspec::validate::warnings) {
+        stderr.notice(&warning);
     }
 }
 
 fn warn_unchecked_tasks(job: &Job, stderr: Stderr) {
-    for task in job.groups.values().filter(|it| it.count > 0).flat_map(|group| group.unchecked_tasks()) {
-        let name = &job.key.name;
+    let name = &job.key.name;
+    let active_groups = job.groups.values().filter(|group| group.count > 0);
+    for task in active_groups.flat_map(|group| group.unchecked_tasks()) {
         stderr.notice(&format!("{name}: task `{task}` has no health check, so a hang would go undetected"));
     }
 }

@@ -10,8 +10,12 @@ use super::images::ImageUpdates;
 use crate::api_client::Servers;
 
 pub(super) async fn fetch_plan(servers: &Servers, job: &Job, images: &ImageUpdates) -> Result<Plan, Error> {
-    let (images, namespaces) = (images.of(&job.key), images.namespaces());
-    servers.send(&PlanJob { job: EncodedJob(job.clone()), images, namespaces }).await
+    let request = PlanJob {
+        job: EncodedJob(job.clone()),
+        images: images.of(&job.key),
+        namespaces: images.namespaces(),
+    };
+    servers.send(&request).await
 }
 
 /// Plans `job`. If it is refused, the error also lists the refusals of the other `jobs`, so that one run names all missing secrets.
@@ -25,12 +29,14 @@ pub async fn plan_one_of(
         Err(error) if error.kind == Kind::Refused => error,
         result => return result,
     };
+
     for other in jobs.iter().filter(|other| other.key != job.key) {
         match fetch_plan(servers, other, images).await {
             Ok(_) => {}
             Err(refusal) if refusal.kind == Kind::Refused => {
                 error.details.push(format!("{}: {}", other.key, refusal.message))
             }
+            // The list is only an addition, so another error must not hide the first refusal.
             Err(_) => break,
         }
     }

@@ -21,22 +21,26 @@ pub(super) fn finish(reports: &[Report], pass_code: bool, progress: &mut Progres
     for error in reports.iter().filter_map(Report::error) {
         progress.stderr.error(&error);
     }
+
     if let [only] = reports
         && only.is_success()
     {
         next_steps(only).iter().for_each(|next| progress.text(next));
     }
-    let succeeded = reports.iter().all(Report::is_success);
-    match task_exit_code(reports).filter(|_| pass_code && !succeeded) {
-        Some(code) => Ok(Exit(code)),
-        None if succeeded => Ok(Exit::SUCCESS),
-        None => Ok(Exit::FAILED),
+
+    if reports.iter().all(Report::is_success) {
+        return Ok(Exit::SUCCESS);
     }
+    if pass_code && let Some(code) = task_exit_code(reports) {
+        return Ok(Exit(code));
+    }
+    Ok(Exit::FAILED)
 }
 
 /// Reports a failed job that is about to be rolled back.
 pub(super) fn before_rollback(report: &Report, progress: &mut Progress) -> Result<(), Failure> {
     progress.write_json(&report.to_json())?;
+
     let key = &report.key;
     if let Some(error) = report.error() {
         let hint =
@@ -64,8 +68,9 @@ pub(super) fn bare_outcome(key: &JobKey, outcome: &str, progress: &mut Progress)
 /// Prints the JSON lines of the job whose request has failed with `error`, which is the first of `keys`, and of the
 /// jobs after it.
 pub(super) fn unfinished(keys: &[JobKey], error: &Error, outcome: &str, progress: &mut Progress) {
-    for (at, key) in keys.iter().enumerate() {
-        bare_outcome(key, if at == 0 && error.outcome_unknown { "unknown" } else { outcome }, progress);
+    for (index, key) in keys.iter().enumerate() {
+        let is_unknown = index == 0 && error.outcome_unknown;
+        bare_outcome(key, if is_unknown { "unknown" } else { outcome }, progress);
     }
 }
 
@@ -75,6 +80,7 @@ pub(super) fn interrupted(submitted: &[Submitted], progress: &mut Progress) -> R
         progress.live(&submission.key.to_string(), &[]);
         progress.write_json(&json_output(&submission.key, &submission.written, "left"))?;
     }
+
     match submitted {
         [submission] => progress.text(&format!(
             "{0}: detached; the job keeps running. Check it with `minijob status {0}`",

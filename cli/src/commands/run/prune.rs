@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use proto::error::Error;
 use proto::ids::JobKey;
-use proto::model::Job;
+use proto::model::{Job, Origin};
 use proto::view::{Health, JobSummary};
 
 use super::print;
@@ -37,6 +37,7 @@ pub fn sets(paths: &[PathBuf]) -> Result<Sets<'_>, Error> {
         };
         sets.insert(set, dir);
     }
+
     if sets.is_empty() {
         let error = Error::invalid("--prune requires a directory argument");
         return Err(error.hint("for example, run `minijob run --prune jobs/`"));
@@ -68,41 +69,81 @@ pub async fn find(
 ) -> Result<Vec<Removed>, Error> {
     let mut found = Vec::new();
     for (set, dir) in sets {
-        let own = || jobs.iter().filter_map(|job| Some((job, job.origin.as_ref()?)));
-        let own = || own().filter(|(_, origin)| origin.set.as_ref() == Some(set));
-        let mut members = Vec::new();
-        for namespace in own().map(|(job, _)| &job.key.namespace).collect::<BTreeSet<_>>() {
-            let listed = read::jobs(servers, namespace).await?.view.items;
-            members.extend(listed.into_iter().filter(|job| job.origin.as_ref() == Some(set)));
-        }
+        let set_jobs = jobs_of_set(jobs, set);
+        let members = submitted_members(servers, set, &set_jobs).await?;
+        let is_member = |job: &Job| members.iter().any(|member| member_key(member) == job.key);
+        let new_jobs: Vec<&Job> = jobs.iter().filter(|job| !is_member(job)).collect();
+
         for key in removed_jobs(set, &members, jobs, replace)? {
             let export = read::export(servers, &key).await?;
             let origin = export.origin.unwrap_or_default();
-            let name = Path::new(&origin.file).file_name().unwrap_or_default();
-            let is_read = own().any(|(_, origin)| Path::new(&origin.file).ends_with(name));
-            let reason = if own().any(|(job, _)| job.key.name == key.name) {
-                // One file with its own `namespace` must not make one environment prune another.
-                "the files define it in another namespace".to_owned()
-            } else if dir.join(name).is_file() && !is_read {
-                format!("{} still exists but was not read as a job file", dir.join(name).display())
-            } else if is_read && (origin.is_converted || has_variable_name(&dir.join(name))) {
-                format!("{} defines it with other variables or flags", dir.join(name).display())
-            } else {
-                let is_member =
-                    |job: &Job| members.iter().any(|it| JobKey::new(&it.namespace, &it.name) == job.key);
-                let new: Vec<&Job> = jobs.iter().filter(|job| !is_member(job)).collect();
-                let old = jobspec::jobfile::parse("", &export.job_file).unwrap_or_default();
-                let is_in_the_way = old.first().map_or(Ok(false), |old| check_successors(old, &new))?;
-                found.push(Removed { key, is_in_the_way });
+            if let Some(reason) = reason_to_keep(&key, &origin, dir, &set_jobs) {
+                stderr.notice(&format!(
+                    "{key}: not pruned, because {reason}; stop it with `minijob stop {key}`"
+                ));
                 continue;
+            }
+
+            // A job that this version of the CLI cannot parse is pruned without the check of its successors.
+            let parsed = jobspec::jobfile::parse("", &export.job_file).unwrap_or_default();
+            let is_in_the_way = match parsed.first() {
+                Some(old) => check_successors(old, &new_jobs)?,
+                None => false,
             };
-            stderr.notice(&format!("{key}: not pruned, because {reason}; stop it with `minijob stop {key}`"));
+            found.push(Removed { key, is_in_the_way });
         }
     }
-    check_dependents(&found, jobs).map(|()| found)
+
+    check_dependents(&found, jobs)?;
+    Ok(found)
 }
 
-/// Returns whether a file may name its jobs after a variable, such as the environment. If in doubt, it does.
+fn jobs_of_set<'j>(jobs: &'j [Job], set: &str) -> Vec<&'j Job> {
+    jobs.iter()
+        .filter(|job| job.origin.as_ref().is_some_and(|origin| origin.set.as_deref() == Some(set)))
+        .collect()
+}
+
+/// Lists the cluster's jobs that belong to `set`, in the namespaces of `set_jobs`.
+async fn submitted_members(
+    servers: &Servers,
+    set: &str,
+    set_jobs: &[&Job],
+) -> Result<Vec<JobSummary>, Error> {
+    let namespaces: BTreeSet<&String> = set_jobs.iter().map(|job| &job.key.namespace).collect();
+    let mut members = Vec::new();
+    for namespace in namespaces {
+        let listed = read::jobs(servers, namespace).await?.view.items;
+        members.extend(listed.into_iter().filter(|job| job.origin.as_deref() == Some(set)));
+    }
+    Ok(members)
+}
+
+fn member_key(member: &JobSummary) -> JobKey {
+    JobKey::new(&member.namespace, &member.name)
+}
+
+/// Explains why the job `key` may still be defined in `dir`, although it is not among the jobs read from there.
+fn reason_to_keep(key: &JobKey, origin: &Origin, dir: &Path, set_jobs: &[&Job]) -> Option<String> {
+    // One file with its own `namespace` must not make one environment prune another.
+    if set_jobs.iter().any(|job| job.key.name == key.name) {
+        return Some("the files define it in another namespace".to_owned());
+    }
+
+    let file_name = Path::new(&origin.file).file_name().unwrap_or_default();
+    let file = dir.join(file_name);
+    let mut read_origins = set_jobs.iter().filter_map(|job| job.origin.as_ref());
+    let was_read = read_origins.any(|other| Path::new(&other.file).ends_with(file_name));
+    if file.is_file() && !was_read {
+        return Some(format!("{} still exists but was not read as a job file", file.display()));
+    }
+    if was_read && (origin.is_converted || has_variable_name(&file)) {
+        return Some(format!("{} defines it with other variables or flags", file.display()));
+    }
+    None
+}
+
+/// Returns whether a file may name its jobs after a variable, such as the environment. An unreadable file may.
 fn has_variable_name(file: &Path) -> bool {
     let is_variable = |line: &str| line.split_once("name").is_some_and(|(_, rest)| rest.contains("${var."));
     std::fs::read_to_string(file).ok().is_none_or(|text| text.lines().any(is_variable))
@@ -115,9 +156,11 @@ fn has_variable_name(file: &Path) -> bool {
 fn check_successors(old: &Job, new: &[&Job]) -> Result<bool, Error> {
     let mut needs_port = false;
     for (job, group) in new.iter().flat_map(|job| job.groups.values().map(move |group| (job, group))) {
-        for own in old.groups.values() {
-            if let Some(volume) = own.exclusive_volumes().find(|it| group.writes_to(&it.source)) {
-                let (old, volume) = (&old.key, volume.source.name());
+        for old_group in old.groups.values() {
+            if let Some(volume) = old_group.exclusive_volumes().find(|volume| group.writes_to(&volume.source))
+            {
+                let old = &old.key;
+                let volume = volume.source.name();
                 let message =
                     format!("the new job `{}` writes to {volume}, as the removed job `{old}` does", job.key);
                 let hint = format!(
@@ -125,24 +168,27 @@ fn check_successors(old: &Job, new: &[&Job]) -> Result<bool, Error> {
                 );
                 return Err(Error::refused(message).hint(hint));
             }
-            needs_port |=
-                own.reserved_ports().any(|port| group.reserved_ports().any(|it| it.conflicts_with(&port)));
+
+            needs_port |= old_group
+                .reserved_ports()
+                .any(|old_port| group.reserved_ports().any(|port| port.conflicts_with(&old_port)));
         }
     }
     Ok(needs_port)
 }
 
+/// Returns the active `members` that are not among `jobs`. Refuses to remove all of them without `replace`.
 fn removed_jobs(
     set: &str,
     members: &[JobSummary],
     jobs: &[Job],
     replace: bool,
 ) -> Result<Vec<JobKey>, Error> {
-    let key = |member: &JobSummary| JobKey::new(&member.namespace, &member.name);
     let (kept, removed): (Vec<_>, Vec<_>) =
-        members.iter().partition(|member| jobs.iter().any(|job| job.key == key(member)));
+        members.iter().partition(|member| jobs.iter().any(|job| job.key == member_key(member)));
     let removed: Vec<JobKey> =
-        removed.into_iter().filter(|it| it.health != Health::Stopped).map(key).collect();
+        removed.into_iter().filter(|member| member.health != Health::Stopped).map(member_key).collect();
+
     if kept.is_empty() && !removed.is_empty() && !replace {
         let message = format!(
             "--prune would stop every job of the job set `{set}`, because the files define none of them"
@@ -158,9 +204,10 @@ fn removed_jobs(
 
 fn check_dependents(removed: &[Removed], jobs: &[Job]) -> Result<(), Error> {
     for job in jobs {
-        let names = job.groups.values().flat_map(|group| &group.depends_on).filter_map(|it| it.job.as_ref());
+        let dependencies = job.groups.values().flat_map(|group| &group.depends_on);
+        let names = dependencies.filter_map(|dependency| dependency.job.as_ref());
         let mut needed = names.map(|name| JobKey::new(&job.key.namespace, name));
-        if let Some(key) = needed.find(|key| removed.iter().any(|it| it.key == *key)) {
+        if let Some(key) = needed.find(|key| removed.iter().any(|removed| removed.key == *key)) {
             let message = format!("--prune would stop `{key}`, but `{}` depends on it", job.key);
             let hint = format!("restore the file of `{key}`, or remove it from `depends_on`");
             return Err(Error::refused(message).hint(hint));
@@ -175,12 +222,12 @@ pub(super) async fn prune(
     removed: &[Removed],
     progress: &mut Progress,
 ) -> Result<(), Failure> {
-    let keys: &[JobKey] = &removed.iter().map(|it| it.key.clone()).collect::<Vec<_>>();
+    let keys: Vec<JobKey> = removed.iter().map(|job| job.key.clone()).collect();
     for (done, key) in keys.iter().enumerate() {
         if let Err(mut error) = stop(servers, &key.namespace, &key.name, false).await {
             print::unfinished(&keys[done..], &error, "not_pruned", progress);
             error.message = format!("the files were submitted, but pruning failed: {}", error.message);
-            return Err(interrupted_at(error, key, keys, done, "stopped").into());
+            return Err(interrupted_at(error, key, &keys, done, "stopped").into());
         }
         progress.toned(Tone::Warn, format!("{key}: stopping, no longer defined in the directory"));
         print::bare_outcome(key, "pruned", progress);
@@ -189,7 +236,7 @@ pub(super) async fn prune(
 }
 
 /// Reports that the jobs keep running, because one of the submitted jobs may have been meant to replace them.
-pub(super) fn skip(removed: &[Removed], progress: &mut Progress) {
+pub(super) fn report_skipped(removed: &[Removed], progress: &mut Progress) {
     for Removed { key, .. } in removed {
         progress.toned(Tone::Warn, format!("{key}: not pruned, because not all jobs are healthy"));
         print::bare_outcome(key, "not_pruned", progress);

@@ -17,6 +17,7 @@ pub struct Report {
     /// The server's reply to the submission.
     pub written: WriteResult,
     pub result: FollowResult,
+    /// The last status that was read. `None` if the timeout expired before the first one.
     pub last: Option<JobStatus>,
 }
 
@@ -41,29 +42,39 @@ impl Report {
 
     /// Prints the success message of a job that has succeeded, its URLs, and the reasons why they do not work.
     pub fn print_success(&self, progress: &mut Progress) {
-        self.success_line().iter().for_each(|line| progress.line(line));
-        let routes = || self.last.iter().filter(|_| self.is_success()).flat_map(|status| &status.routes);
-        routes().for_each(|route| progress.text(&format!("{}: {}", self.key, describe(route))));
-        let mut problems: Vec<_> = routes().filter_map(|route| route.problem.as_ref()).collect();
+        if let Some(line) = self.success_line() {
+            progress.line(&line);
+        }
+        if !self.is_success() {
+            return;
+        }
+
+        let Some(status) = &self.last else { return };
+        for route in &status.routes {
+            progress.text(&format!("{}: {}", self.key, describe(route)));
+        }
+
+        let mut problems: Vec<_> = status.routes.iter().filter_map(|route| route.problem.as_ref()).collect();
         problems.dedup();
-        problems.into_iter().for_each(|problem| progress.toned(Tone::Warn, format!("warning: {problem}")));
+        for problem in problems {
+            progress.toned(Tone::Warn, format!("warning: {problem}"));
+        }
     }
 
     /// Returns the success message, or `None` if the job did not succeed.
     #[must_use]
     pub fn success_line(&self) -> Option<Line> {
-        let (key, version) = (&self.key, self.written.version);
-        let is_observed = self.last.as_ref().is_some_and(|status| {
-            status.deployment.health_gated && status.deployment.status == DeploymentStatus::Running
-        });
+        let key = &self.key;
+        let version = self.written.version;
         if let Some(health) = self.remaining_problem() {
             let word = if health == Health::Failing { "failing" } else { "waiting" };
             let text =
                 format!("{key}: v{version} was deployed, but the job is {word}{}", self.status_suffix());
             return Some(Line::new(Tone::Warn, text));
         }
+
         let text = match self.result {
-            FollowResult::Finished(Outcome::Healthy) if is_observed => format!(
+            FollowResult::Finished(Outcome::Healthy) if self.can_still_fail() => format!(
                 "{key}: healthy; v{version} can still fail if it crashes in the next few seconds (--wait waits for that)"
             ),
             FollowResult::Finished(Outcome::Healthy) => format!("{key}: healthy"),
@@ -79,9 +90,10 @@ impl Report {
             FollowResult::Finished(Outcome::AwaitingPromotion) => {
                 // A group that was scaled to 0 meanwhile has no canary.
                 let mut groups = self.last.iter().flat_map(|status| status.deployment.groups.values());
-                let state = match groups.any(|group| group.canaries > 0) {
-                    true => format!("the canaries of v{version} are healthy"),
-                    false => format!("v{version} has no canary left to try"),
+                let state = if groups.any(|group| group.canaries > 0) {
+                    format!("the canaries of v{version} are healthy")
+                } else {
+                    format!("v{version} has no canary left to try")
                 };
                 format!("{key}: {state}; continue with `minijob deployment promote {key}`")
             }
@@ -90,11 +102,18 @@ impl Report {
         Some(Line::new(Tone::Good, text))
     }
 
+    /// Returns whether a health-gated deployment is still running.
+    fn can_still_fail(&self) -> bool {
+        self.last.as_ref().is_some_and(|status| {
+            status.deployment.health_gated && status.deployment.status == DeploymentStatus::Running
+        })
+    }
+
     /// Returns the job's health if a deployment has succeeded while other groups fail or cannot be placed.
     pub(super) fn remaining_problem(&self) -> Option<Health> {
         let health = self.last.as_ref()?.summary.health;
         let is_deployed = self.result == FollowResult::Finished(Outcome::Healthy);
-        (is_deployed && health.is_down()).then_some(health)
+        if is_deployed && health.is_down() { Some(health) } else { None }
     }
 
     pub(super) fn is_batch(&self) -> bool {
@@ -114,10 +133,11 @@ impl Report {
             );
             return refused(message, hint);
         };
+
         match outcome {
             Outcome::Healthy | Outcome::Complete | Outcome::Scheduled | Outcome::AwaitingPromotion => None,
             Outcome::Failed(failure) => {
-                let error = refused(failure_message(failure), failure_hint(key, failure, now()))?;
+                let error = Error::refused(failure_message(failure)).hint(failure_hint(key, failure, now()));
                 Some(error.details(quoted_output(&failure.tail)))
             }
             Outcome::Halted(deployment) => Some(halted(key, deployment)),
@@ -135,22 +155,31 @@ impl Report {
 
     /// Returns an error if the job has succeeded, but some copies still run an older version.
     pub(super) fn outdated_copies(&self) -> Option<Error> {
-        let (key, version) = (&self.key, self.written.version);
+        let key = &self.key;
+        let version = self.written.version;
         if self.result == FollowResult::Finished(Outcome::AwaitingPromotion) {
             let hint = format!("run `minijob deployment promote {key}` to replace the other copies");
             let message = format!("{key}: only the canaries run v{version}");
             return Some(Error::refused(message).hint(hint));
         }
+
         let mut groups = self.last.iter().flat_map(|status| status.deployment.groups.values());
-        (self.is_success() && groups.any(|group| group.skipped > 0)).then(|| {
-            Error::refused(format!("{key}: the copies on cordoned nodes do not run v{version}"))
-                .hint(format!("run `minijob deployment status {key}` to see the nodes, and uncordon them"))
-        })
+        if !self.is_success() || !groups.any(|group| group.skipped > 0) {
+            return None;
+        }
+        let message = format!("{key}: the copies on cordoned nodes do not run v{version}");
+        let hint = format!("run `minijob deployment status {key}` to see the nodes, and uncordon them");
+        Some(Error::refused(message).hint(hint))
     }
 
+    /// Returns `: ` and the message of the job's last status, or an empty string if there is no message.
     fn status_suffix(&self) -> String {
-        let job = self.last.as_ref().map(|status| &status.summary).filter(|job| !job.message.is_empty());
-        job.map_or_else(String::new, |job| format!(": {}", with_due_time(&job.message, job.next_at, now())))
+        match self.last.as_ref().map(|status| &status.summary) {
+            Some(job) if !job.message.is_empty() => {
+                format!(": {}", with_due_time(&job.message, job.next_at, now()))
+            }
+            _ => String::new(),
+        }
     }
 }
 
@@ -180,13 +209,15 @@ fn halted(key: &JobKey, deployment: &DeploymentView) -> Error {
 fn rolled_back(key: &JobKey, failed: &DeploymentView, rollback: &DeploymentView) -> Error {
     let error = Error::refused(format!("{key}: {}", failed.message));
     let mut details = failure_details(failed);
+
     if matches!(rollback.status, DeploymentStatus::Running | DeploymentStatus::Successful) {
-        let same =
+        let specification =
             failed.fallback.map_or_else(String::new, |to| format!(", with the specification of v{to}"));
-        details.push(format!("v{} is running{same}", rollback.version));
+        details.push(format!("v{} is running{specification}", rollback.version));
         let hint = format!("run `minijob logs --all {key}` for the full output of v{}", failed.version);
         return error.details(details).hint(hint);
     }
+
     details.push(format!("the rollback did not finish: {}", rollback.message));
     details.extend(failure_details(rollback));
     error.details(details).hint(format!("run `minijob status {key}` to see which versions are running"))
@@ -209,6 +240,7 @@ fn failure_hint(key: &JobKey, failure: &AllocFailure, now: Timestamp) -> String 
         None if failure.next.is_empty() => {}
         None => steps.push(with_due_time(&failure.next, failure.reschedule_at, now)),
     }
+
     match failure.reason {
         // A task that never started has no logs to point to.
         Some(ExitReason::StartFailed { .. }) if !steps.is_empty() => {}

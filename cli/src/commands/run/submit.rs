@@ -27,6 +27,17 @@ pub enum OnExisting {
     RequireIdentical,
 }
 
+impl OnExisting {
+    fn expected_version(self) -> Option<JobVersion> {
+        match self {
+            Self::Update => None,
+            Self::RequireVersion(version) => Some(JobVersion(version)),
+            // The first attempt only creates the job. After a conflict, `put_if_identical` compares the jobs.
+            Self::RequireIdentical => Some(JobVersion(0)),
+        }
+    }
+}
+
 /// Submits the jobs in order and prints each placement immediately. If `interrupted` completes, the outcome of the
 /// current request is unknown.
 ///
@@ -42,23 +53,22 @@ pub async fn submit(
     interrupted: impl Future<Output = ()>,
     progress: &mut Progress,
 ) -> Result<Vec<Submitted>, Error> {
-    let mut interrupted = std::pin::pin!(interrupted);
-    let mut submitted: Vec<Submitted> = Vec::new();
     let keys: Vec<JobKey> = jobs.iter().map(|job| job.key.clone()).collect();
+
     // A missing secret or permission, or any other rejection, must be found before the first job changes.
     check_routes_apart(jobs)?;
+    // The first job needs no plan, because nothing has changed yet if its submission is rejected.
     for job in jobs.iter().skip(1) {
         let plan = plan_one_of(servers, job, jobs, images).await;
         plan.map_err(|error| interrupted_at(error, &job.key, &keys, 0, "submitted"))?;
     }
+
+    let mut interrupted = std::pin::pin!(interrupted);
+    let mut submitted: Vec<Submitted> = Vec::new();
     for job in jobs {
         let request = PutJob {
             job: EncodedJob(job.clone()),
-            expected_version: match on_existing {
-                OnExisting::Update => None,
-                OnExisting::RequireVersion(version) => Some(JobVersion(version)),
-                OnExisting::RequireIdentical => Some(JobVersion(0)),
-            },
+            expected_version: on_existing.expected_version(),
             message: message.to_owned(),
             images: images.of(&job.key),
             namespaces: images.namespaces(),
@@ -69,6 +79,7 @@ pub async fn submit(
                 Err(Error::unavailable("interrupted before a server confirmed the request").with_unknown_outcome())
             }
         };
+
         let written = match sent {
             Err(error) if error.kind == Kind::Conflict && on_existing == OnExisting::RequireIdentical => {
                 put_if_identical(servers, job, request).await
@@ -77,11 +88,13 @@ pub async fn submit(
         };
         let written = written.map_err(|error| {
             if jobs.len() > 1 || error.outcome_unknown {
+                // A write error must not replace the error of the submission.
                 print::detached(&submitted, progress).ok();
                 print::unfinished(&keys[submitted.len()..], &error, "not_submitted", progress);
             }
             interrupted_at(error, &job.key, &keys, submitted.len(), "submitted")
         })?;
+
         let submission = Submitted::new(job.key.clone(), written);
         let is_complete = job.kind.is_batch() && is_already_complete(servers, &submission).await;
         print_submission(&submission, is_complete, progress);
@@ -93,17 +106,19 @@ pub async fn submit(
 
 /// Finds the conflicts between the routes of these jobs. The servers see only one job at a time.
 fn check_routes_apart(jobs: &[Job]) -> Result<(), Error> {
-    let all: Vec<_> = jobs.iter().flat_map(|job| job.routes().map(|route| (&job.key, route))).collect();
-    for (index, (job, route)) in all.iter().enumerate() {
-        let mut sharing = all[..index].iter().filter(|(_, taken)| taken.shares_host(route));
-        if let Some((other, _)) =
-            sharing.find(|(other, taken)| other.namespace != job.namespace || taken.name() == route.name())
-        {
-            let message =
-                format!("the route {} of job `{job}` conflicts with one of job `{other}`", route.name());
-            return Err(
-                Error::invalid(message).hint("a host belongs to one namespace, and its path to one job")
-            );
+    let routes: Vec<_> = jobs.iter().flat_map(|job| job.routes().map(|route| (&job.key, route))).collect();
+    for (index, (job, route)) in routes.iter().enumerate() {
+        for (other_job, other_route) in &routes[..index] {
+            let is_conflict = other_route.shares_host(route)
+                && (other_job.namespace != job.namespace || other_route.name() == route.name());
+            if is_conflict {
+                let message = format!(
+                    "the route {} of job `{job}` conflicts with one of job `{other_job}`",
+                    route.name()
+                );
+                let hint = "a host belongs to one namespace, and its path to one job";
+                return Err(Error::invalid(message).hint(hint));
+            }
         }
     }
     Ok(())
@@ -119,6 +134,7 @@ async fn put_if_identical(servers: &Servers, job: &Job, mut request: PutJob) -> 
             format!("choose another name with `--name`, or pass `--name {name}` to update the existing job");
         return Err(Error::conflict(format!("job `{}` already exists", job.key)).hint(hint));
     }
+
     request.expected_version = Some(plan.present.unwrap_or_default());
     servers.send(&request).await
 }
@@ -130,6 +146,7 @@ async fn is_already_complete(servers: &Servers, submission: &Submitted) -> bool 
     if submission.written.changed || groups.any(|group| group.started_again) {
         return false;
     }
+
     let status = read::job_status(servers, &submission.key.namespace, &submission.key.name, None).await;
     status.is_ok_and(|status| {
         let summary = status.view.summary;
@@ -139,22 +156,31 @@ async fn is_already_complete(servers: &Servers, submission: &Submitted) -> bool 
 
 fn print_submission(submission: &Submitted, is_complete: bool, progress: &mut Progress) {
     let Submitted { key, written, .. } = submission;
-    let note = match is_complete {
-        true => format!("; the job has already completed, use `minijob restart {key}` to run it again"),
-        false => String::new(),
+    let note = if is_complete {
+        format!("; the job has already completed, use `minijob restart {key}` to run it again")
+    } else {
+        String::new()
     };
     let action = if written.changed { "submitted" } else { "nothing changed" };
     progress.text(&format!("{key}: {action}, version {}{note}", written.version));
-    unpinned_line(key, &written.unpinned_images).iter().for_each(|line| progress.line(line));
-    image_lines(key, &written.image_notes).for_each(|line| progress.line(&line));
-    written.warnings.iter().for_each(|warning| progress.text(&format!("{key}: warning: {warning}")));
+
+    if let Some(line) = unpinned_line(key, &written.unpinned_images) {
+        progress.line(&line);
+    }
+    for line in image_lines(key, &written.image_notes) {
+        progress.line(&line);
+    }
+    for warning in &written.warnings {
+        progress.text(&format!("{key}: warning: {warning}"));
+    }
     if let Some(placement) = &written.placement {
         job_placement_lines(key, placement).iter().for_each(|line| progress.line(line));
     }
 }
 
 /// Warns about each group that stays scaled to 0, because the file sets no `count`.
-fn warn_kept_at_zero(job: &Job, Submitted { key, written, .. }: &Submitted, progress: &mut Progress) {
+fn warn_kept_at_zero(job: &Job, submission: &Submitted, progress: &mut Progress) {
+    let Submitted { key, written, .. } = submission;
     for (name, placed) in written.placement.iter().flat_map(|placement| &placement.groups) {
         if placed.desired == 0 && job.groups.get(name).is_some_and(|group| group.keeps_count) {
             let group = proto::names::group_name(&key.to_string(), name);

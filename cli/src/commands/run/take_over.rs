@@ -37,6 +37,9 @@ use crate::output::{Line, Progress, Tone};
 /// stop.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The number of characters of an anonymous volume's name to print, as in Docker's short IDs.
+const SHORT_ID_CHARS: usize = 12;
+
 /// The migration of one compose project to a job.
 pub(super) struct Takeover<'a> {
     pub servers: &'a Servers,
@@ -51,6 +54,7 @@ pub(super) struct Takeover<'a> {
     pub follow: FollowOptions,
 }
 
+/// The reason to roll back.
 enum Abort {
     Interrupted,
     Failed(Failure),
@@ -74,6 +78,7 @@ impl Takeover<'_> {
         // Catch signals from here on, so that an interruption cannot leave the takeover half done.
         let interrupted = cancel_on_signal()?;
         let is_resumed = !self.local.saved_states(self.project).await?.is_empty();
+
         let abort = match self.migrate(is_resumed, &interrupted, progress).await {
             Ok(reports) => {
                 self.local.delete_saved_states(self.project).await?;
@@ -83,15 +88,21 @@ impl Takeover<'_> {
             }
             Err(abort) => abort,
         };
+
         let outcome = match abort {
             Abort::Interrupted => Ok(Exit::INTERRUPTED),
             Abort::Unhealthy(report) => print::before_rollback(&report, progress).map(|()| Exit::FAILED),
             Abort::Failed(failure) => Err(failure),
         };
-        let rolled_back = self.roll_back(is_resumed, outcome.is_err(), progress).await;
-        let text = match rolled_back.map_err(|error| self.rollback_failed(error))? {
-            true => format!("rolled back: the containers of {} are running again", self.project),
-            false => "nothing was changed".to_owned(),
+        // After an error, a submission may still be in flight.
+        let maybe_submitted = outcome.is_err();
+        let rollback = self.roll_back(is_resumed, maybe_submitted, progress).await;
+        let has_restored = rollback.map_err(|error| self.rollback_failed(error))?;
+
+        let text = if has_restored {
+            format!("rolled back: the containers of {} are running again", self.project)
+        } else {
+            "nothing was changed".to_owned()
         };
         progress.toned(Tone::Warn, text);
         outcome
@@ -104,18 +115,44 @@ impl Takeover<'_> {
         progress: &mut Progress,
     ) -> Result<Vec<Report>, Abort> {
         let prepared = interrupted.run_until_cancelled(self.prepare(is_resumed, progress)).await;
-        let all = prepared.ok_or(Abort::Interrupted)??;
+        let containers = prepared.ok_or(Abort::Interrupted)??;
         // An interruption waits for this check, which must remove its temporary containers.
         self.refuse_if_any(self.local.container_blockers(self.job).await)?;
-        self.local.save_states(self.project, &all).await?;
-        for (name, volume) in adoptions(&all, self.job) {
+
+        self.local.save_states(self.project, &containers).await?;
+        for (name, volume) in adoptions(&containers, self.job) {
             self.local.add_alias(&name, &volume).await?;
-            progress.text(&format!("keeping the anonymous volume {} as {name}", &volume[..12]));
+            progress.text(&format!("keeping the anonymous volume {} as {name}", &volume[..SHORT_ID_CHARS]));
         }
-        for step in stop_order(&all, self.job) {
+
+        self.stop_containers(&containers, interrupted, progress).await?;
+        for old in containers.iter().filter(|old| holds_name(old, self.job)) {
+            self.local.rename(&old.id, &format!("{}-before-minijob", old.state.name)).await?;
+        }
+
+        let reports = self.start_job(interrupted, progress).await?;
+
+        let changed = differences(&containers, &self.local.job_containers(self.project).await?, self.job);
+        if !changed.is_empty() {
+            let message = format!("the new containers of {} differ from the original ones", self.project);
+            return Err(Error::refused(message).details(changed).into());
+        }
+        progress.text("the new containers have the same volumes, mounts and networks as the original ones");
+        Ok(reports)
+    }
+
+    /// Stops the original containers. An interruption takes effect between the steps, and after the last one.
+    async fn stop_containers(
+        &self,
+        containers: &[ProjectContainer],
+        interrupted: &CancellationToken,
+        progress: &mut Progress,
+    ) -> Result<(), Abort> {
+        for step in stop_order(containers, self.job) {
             if interrupted.is_cancelled() {
                 return Err(Abort::Interrupted);
             }
+
             let running: Vec<&str> =
                 step.iter().filter(|old| old.state.running).map(|old| old.state.name.as_str()).collect();
             if !running.is_empty() {
@@ -124,28 +161,30 @@ impl Takeover<'_> {
             // Also stop containers that are not running, or a restart of the Docker daemon would start them.
             wait_for_all(step.into_iter().map(|old| self.local.stop(old))).await?;
         }
+
         if interrupted.is_cancelled() {
             return Err(Abort::Interrupted);
         }
-        for old in all.iter().filter(|old| holds_name(old, self.job)) {
-            self.local.rename(&old.id, &format!("{}-before-minijob", old.state.name)).await?;
-        }
-        // The job gets this node's images, because a newer database image might modify the existing data.
+        Ok(())
+    }
+
+    /// Submits the job and waits until it is healthy. Only the wait can be interrupted.
+    async fn start_job(
+        &self,
+        interrupted: &CancellationToken,
+        progress: &mut Progress,
+    ) -> Result<Vec<Report>, Abort> {
         let jobs = [self.job.clone()];
+        // The job gets this node's images, because a newer database image might modify the existing data.
         let Self { servers, images, message, .. } = *self;
         let submitted =
             submit(servers, &jobs, images, OnExisting::Update, message, pending(), progress).await?;
-        let watched = watch(self.servers, &submitted, self.follow, progress);
+
+        let watched = watch(servers, &submitted, self.follow, progress);
         let mut reports = interrupted.run_until_cancelled(watched).await.ok_or(Abort::Interrupted)??;
-        if let Some(bad) = reports.iter().position(|report| !report.is_success()) {
-            return Err(Abort::Unhealthy(Box::new(reports.swap_remove(bad))));
+        if let Some(failed) = reports.iter().position(|report| !report.is_success()) {
+            return Err(Abort::Unhealthy(Box::new(reports.swap_remove(failed))));
         }
-        let changed = differences(&all, &self.local.job_containers(self.project).await?, self.job);
-        if !changed.is_empty() {
-            let message = format!("the new containers of {} differ from the original ones", self.project);
-            return Err(Error::refused(message).details(changed).into());
-        }
-        progress.text("the new containers have the same volumes, mounts and networks as the original ones");
         Ok(reports)
     }
 
@@ -156,36 +195,52 @@ impl Takeover<'_> {
         is_resumed: bool,
         progress: &mut Progress,
     ) -> Result<Vec<ProjectContainer>, Failure> {
-        let all = self.local.containers(self.project).await?;
+        let containers = self.local.containers(self.project).await?;
         if !is_resumed {
-            self.check_preconditions(&all).await?;
+            self.check_preconditions(&containers).await?;
         }
-        let mut objections = blockers(&all, self.job);
+
+        let mut objections = blockers(&containers, self.job);
         objections.extend(self.local.network_blockers(self.job).await?);
         objections.extend(self.missing_root_permission().await?);
         // After an interrupted takeover, the job itself may hold the ports and the names.
         if !is_resumed {
-            objections.extend(self.local.host_blockers(self.job, &all).await?);
+            objections.extend(self.local.host_blockers(self.job, &containers).await?);
         }
         self.refuse_if_any(objections)?;
+
+        self.check_placement().await?;
+        self.pull_images(progress).await?;
+        Ok(containers)
+    }
+
+    async fn check_placement(&self) -> Result<(), Error> {
         // A group that waits for its dependencies would hide any other reason that it cannot be placed.
-        let mut at_once = self.job.clone();
-        at_once.groups.values_mut().for_each(|group| group.depends_on.clear());
-        let plan = fetch_plan(self.servers, &at_once, self.images).await?;
+        let mut without_dependencies = self.job.clone();
+        for group in without_dependencies.groups.values_mut() {
+            group.depends_on.clear();
+        }
+
+        let plan = fetch_plan(self.servers, &without_dependencies, self.images).await?;
         if let Some(waiting) = plan.groups.values().find_map(|group| group.waiting.as_ref()) {
             let message = format!("cannot place {} on {}: {}", self.job.key, self.node, waiting.message);
-            return Err(Error::refused(message).hint(waiting.advice.clone()).into());
+            return Err(Error::refused(message).hint(waiting.advice.clone()));
         }
-        for task in self.job.groups.values().filter(|it| it.count > 0).flat_map(|group| group.tasks.values())
-        {
+        Ok(())
+    }
+
+    /// Pulls the images while the containers still run, which shortens the downtime.
+    async fn pull_images(&self, progress: &mut Progress) -> Result<(), Failure> {
+        let active_groups = self.job.groups.values().filter(|group| group.count > 0);
+        for task in active_groups.flat_map(|group| group.tasks.values()) {
             let Program::Container(container) = &task.program else { continue };
             let image = &container.image;
-            let live = |status: String| [Line::new(Tone::Plain, format!("pulling {image}: {status}"))];
-            let pulled = self.local.pull(container, |status| progress.live(image, &live(status))).await;
+            let live_lines = |status: String| [Line::new(Tone::Plain, format!("pulling {image}: {status}"))];
+            let pulled = self.local.pull(container, |status| progress.live(image, &live_lines(status))).await;
             progress.live(image, &[]);
             pulled?;
         }
-        Ok(all)
+        Ok(())
     }
 
     fn refuse_if_any(&self, objections: Vec<String>) -> Result<(), Error> {
@@ -198,44 +253,54 @@ impl Takeover<'_> {
     /// Returns the agent's refusal if the job needs `allow_root` and the node does not grant it.
     async fn missing_root_permission(&self) -> Result<Option<String>, Error> {
         let namespace = &self.job.key.namespace;
-        let mut nodes = read::nodes(self.servers, None).await?.view.items.into_iter();
-        let grant =
-            nodes.find(|node| node.name == self.node).and_then(|mut it| it.attributes.remove("allow_root"));
-        let is_granted = grant.is_some_and(|value| Namespaces::from_attribute(&value).contains(namespace));
+        let nodes = read::nodes(self.servers, None).await?.view.items;
+        let node = nodes.iter().find(|node| node.name == self.node);
+        let grant = node.and_then(|node| node.attributes.get("allow_root"));
+        if grant.is_some_and(|value| Namespaces::from_attribute(value).contains(namespace)) {
+            return Ok(None);
+        }
+
         let refusal = self.job.groups.values().find_map(|group| container::check(namespace, group).err());
-        Ok(refusal.filter(|_| !is_granted).map(|refusal| refusal.to_string()))
+        Ok(refusal.map(|refusal| refusal.to_string()))
     }
 
     /// Fails unless the project has running containers and no active job has the same name.
-    async fn check_preconditions(&self, all: &[ProjectContainer]) -> Result<(), Error> {
+    async fn check_preconditions(&self, containers: &[ProjectContainer]) -> Result<(), Error> {
         let JobKey { namespace, name } = &self.job.key;
-        let runs = all.iter().any(|old| old.state.running);
-        let status = match read::job_status(self.servers, namespace, name, None).await {
+        let has_running_containers = containers.iter().any(|old| old.state.running);
+        let active_job = match read::job_status(self.servers, namespace, name, None).await {
             Err(error) if error.kind == Kind::NotFound => None,
             result => Some(result?.view).filter(|status| status.summary.health != Health::Stopped),
         };
-        let mut allocs = status.iter().flat_map(|status| &status.allocs);
-        if let Some(other) = allocs.find(|it| runs && !it.state.is_terminal() && it.node_name != self.node) {
+
+        let mut allocs = active_job.iter().flat_map(|status| &status.allocs);
+        if has_running_containers
+            && let Some(other) =
+                allocs.find(|alloc| !alloc.state.is_terminal() && alloc.node_name != self.node)
+        {
             let message = format!("job `{}` already exists and runs on {}", self.job.key, other.node_name);
             let hint = "take over this host's project as a separate job with `--namespace NAME`";
             return Err(Error::refused(message).hint(hint));
         }
-        let (message, hint) = match (status.is_some(), runs) {
-            (false, true) => return Ok(()),
-            (true, true) => (
-                format!("job `{}` already exists in addition to the containers on this host", self.job.key),
-                format!("to replace it, run `minijob stop {}` and then this command again", self.job.key),
-            ),
-            (true, false) => (
-                format!("{} is already a job, and none of its original containers is running", self.project),
-                format!("update it with `minijob run --node {} FILE`", self.node),
-            ),
-            (false, false) => (
-                format!("project {} has no running containers on this host", self.project),
-                self.not_running_hint().await?,
-            ),
-        };
-        Err(Error::refused(message).hint(hint))
+
+        if active_job.is_some() && has_running_containers {
+            let message =
+                format!("job `{}` already exists in addition to the containers on this host", self.job.key);
+            let hint =
+                format!("to replace it, run `minijob stop {}` and then this command again", self.job.key);
+            return Err(Error::refused(message).hint(hint));
+        }
+        if active_job.is_some() {
+            let message =
+                format!("{} is already a job, and none of its original containers is running", self.project);
+            let hint = format!("update it with `minijob run --node {} FILE`", self.node);
+            return Err(Error::refused(message).hint(hint));
+        }
+        if !has_running_containers {
+            let message = format!("project {} has no running containers on this host", self.project);
+            return Err(Error::refused(message).hint(self.not_running_hint().await?));
+        }
+        Ok(())
     }
 
     async fn not_running_hint(&self) -> Result<String, Error> {
@@ -257,24 +322,28 @@ impl Takeover<'_> {
         maybe_submitted: bool,
         progress: &mut Progress,
     ) -> Result<bool, Error> {
-        let before = self.local.saved_states(self.project).await?;
-        if before.is_empty() {
+        let saved = self.local.saved_states(self.project).await?;
+        if saved.is_empty() {
             return Ok(false);
         }
+
         progress.text(&format!("rolling back to the containers of {}", self.project));
         self.stop_job(maybe_submitted).await?;
-        let mut all = self.local.containers(self.project).await?;
-        all.retain(|old| before.contains_key(&old.id));
+
+        let mut containers = self.local.containers(self.project).await?;
+        containers.retain(|old| saved.contains_key(&old.id));
         if is_resumed {
             // A killed earlier run may have left a stop in progress. Wait for it before restarting the
             // container.
-            wait_for_all(all.iter().map(|old| self.local.stop(old))).await?;
+            wait_for_all(containers.iter().map(|old| self.local.stop(old))).await?;
         }
-        for step in stop_order(&all, self.job).into_iter().rev() {
-            let known = step.into_iter().filter_map(|old| Some((old, before.get(&old.id)?)));
-            wait_for_all(known.map(|(old, was)| self.local.restore(old, was))).await?;
+
+        for step in stop_order(&containers, self.job).into_iter().rev() {
+            let known = step.into_iter().filter_map(|old| Some((old, saved.get(&old.id)?)));
+            wait_for_all(known.map(|(old, state)| self.local.restore(old, state))).await?;
         }
-        for name in adoptions(&all, self.job).keys() {
+
+        for name in adoptions(&containers, self.job).keys() {
             self.local.remove_alias(name).await?;
         }
         self.local.delete_saved_states(self.project).await?;
@@ -288,14 +357,17 @@ impl Takeover<'_> {
         let started_at = boottime();
         let may_wait = |time: Duration| boottime().since(started_at) < time;
         let may_appear = || maybe_submitted && may_wait(ELECTION_TIMEOUT);
+
         let mut after = None;
         loop {
-            let ended = async {
+            let stop_and_read = async {
                 stop::stop(self.servers, namespace, name, false).await?;
                 read::job_status(self.servers, namespace, name, after).await
             };
-            match ended.await {
-                Ok(status) if status.view.allocs.iter().all(|it| it.state.is_terminal()) => return Ok(()),
+            match stop_and_read.await {
+                Ok(status) if status.view.allocs.iter().all(|alloc| alloc.state.is_terminal()) => {
+                    return Ok(());
+                }
                 Ok(_) if !may_wait(ROLLBACK_TIMEOUT) => {
                     return Err(Error::refused("timed out waiting for the job's tasks to stop"));
                 }
@@ -318,15 +390,16 @@ impl Takeover<'_> {
     }
 
     async fn print_next_steps(&self, progress: &mut Progress) -> Result<(), Failure> {
-        let all = self.local.containers(self.project).await?;
-        let names: Vec<&str> = all.iter().map(|old| old.state.name.as_str()).collect();
+        let containers = self.local.containers(self.project).await?;
+        let names: Vec<&str> = containers.iter().map(|old| old.state.name.as_str()).collect();
         progress.text(&format!(
             "the original containers are stopped but kept; when you no longer need them, run: docker rm {}",
             names.join(" ")
         ));
-        if !adoptions(&all, self.job).is_empty() {
+        if !adoptions(&containers, self.job).is_empty() {
             progress.text("keep them if you may return to docker-compose, which finds its anonymous volumes only through them");
         }
+
         progress.text("to update the job, run the same command without `--take-over`");
         let warning = format!(
             "do not use `docker compose run` or `up` for this project any more, because a second writer can corrupt its volumes; \

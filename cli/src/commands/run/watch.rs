@@ -41,8 +41,10 @@ pub async fn watch(
 ) -> Result<Vec<Report>, Failure> {
     let stderr = progress.stderr;
     let progress = RefCell::new(progress);
-    let (timeout, deadline) = (follow.timeout, follow.timeout.deadline());
-    let each = submitted.iter().map(|submission| {
+    let timeout = follow.timeout;
+    let deadline = timeout.deadline();
+
+    let watches = submitted.iter().map(|submission| {
         let goal = Goal {
             version: submission.failed_version.unwrap_or(submission.written.version),
             revision: submission.written.revision,
@@ -56,13 +58,15 @@ pub async fn watch(
         Watch { servers, submission, progress: &progress, stderr, started_at, timeout, deadline, follower }
             .run()
     });
-    let results = futures::stream::iter(each).buffer_unordered(MAX_CONCURRENT_JOBS);
+
+    let results = futures::stream::iter(watches).buffer_unordered(MAX_CONCURRENT_JOBS);
     let mut reports: Vec<Report> = results.try_collect().await?;
     // Report in submission order, not completion order.
     reports.sort_by_key(|report| submitted.iter().position(|submission| submission.key == report.key));
     Ok(reports)
 }
 
+/// Follows one job. All watches run on one task and share the display.
 struct Watch<'a, 'b> {
     servers: &'a Servers,
     submission: &'a Submitted,
@@ -79,6 +83,7 @@ enum WaitResult {
     Unavailable(Error),
     /// It is time to poll for image pull progress or at a deadline. Neither wakes blocking reads.
     Poll,
+    /// The server that answered may not have applied the submission yet.
     NotVisibleYet,
     TimedOut,
 }
@@ -92,7 +97,7 @@ impl Watch<'_, '_> {
                 WaitResult::Status(status) => {
                     disconnected = false;
                     after = Some(status.revision);
-                    match self.show(*status) {
+                    match self.observe_and_print(*status) {
                         FollowState::Finished(outcome) => break FollowResult::Finished(outcome),
                         FollowState::Unconfirmed(_) => {
                             tokio::time::sleep(CONFIRM_DELAY).await;
@@ -118,17 +123,28 @@ impl Watch<'_, '_> {
             }
             self.redraw();
         };
-        self.progress.borrow_mut().live(&self.submission.key.to_string(), &[]);
-        self.follower.downtime().iter().for_each(|line| self.progress.borrow_mut().line(line));
-        if let Some(note) = self.follower.last().and_then(|status| status.volume_note.as_ref()) {
-            self.progress.borrow_mut().text(&format!("note: {note}"));
-        }
-        for warning in self.follower.last().into_iter().flat_map(|status| &status.warnings) {
-            let text = format!("{}: warning: {warning}", self.submission.key);
-            self.progress.borrow_mut().toned(Tone::Warn, text);
-        }
+
+        self.print_closing_lines();
         let Submitted { key, written, .. } = self.submission.clone();
         Ok(Report { key, written, result, last: self.follower.last().cloned() })
+    }
+
+    /// Removes the job's live lines, and prints its downtime, notes and warnings.
+    fn print_closing_lines(&self) {
+        let key = &self.submission.key;
+        let mut progress = self.progress.borrow_mut();
+        progress.live(&key.to_string(), &[]);
+        for line in self.follower.downtime() {
+            progress.line(&line);
+        }
+
+        let Some(status) = self.follower.last() else { return };
+        if let Some(note) = &status.volume_note {
+            progress.text(&format!("note: {note}"));
+        }
+        for warning in &status.warnings {
+            progress.toned(Tone::Warn, format!("{key}: warning: {warning}"));
+        }
     }
 
     /// Waits for a status newer than `after`, redrawing the live lines in the meantime. With `None`, returns
@@ -137,9 +153,9 @@ impl Watch<'_, '_> {
         let request =
             read::job_status(self.servers, &self.submission.key.namespace, &self.submission.key.name, after);
         tokio::pin!(request);
-        let pull = self.follower.last().filter(|status| is_starting(status)).map(|_| PULL_POLL_INTERVAL);
-        let delay = pull.or_else(|| self.follower.next_deadline(now()).map(|at| at.since(now())));
-        let poll_at = delay.filter(|_| after.is_some()).map(|delay| boottime().plus(delay));
+        // Only a blocking read needs to be interrupted for a poll.
+        let poll_at = if after.is_some() { self.next_poll() } else { None };
+
         loop {
             if poll_at.is_some_and(|at| at <= boottime()) {
                 return Ok(WaitResult::Poll);
@@ -148,12 +164,24 @@ impl Watch<'_, '_> {
             if remaining == Some(Duration::ZERO) {
                 return Ok(WaitResult::TimedOut);
             }
+
             let pause = REDRAW_INTERVAL.min(remaining.unwrap_or(REDRAW_INTERVAL));
             tokio::select! {
                 response = &mut request => return self.classify(response),
                 () = tokio::time::sleep(pause) => self.redraw(),
             }
         }
+    }
+
+    /// Returns when to read the status again even if no change wakes the blocking read.
+    fn next_poll(&self) -> Option<BootTime> {
+        if let Some(status) = self.follower.last()
+            && is_starting(status)
+        {
+            return Some(boottime().plus(PULL_POLL_INTERVAL));
+        }
+        let delay = self.follower.next_deadline(now())?.since(now());
+        Some(boottime().plus(delay))
     }
 
     fn classify(&self, response: Result<Document<JobStatus>, Error>) -> Result<WaitResult, Error> {
@@ -172,18 +200,30 @@ impl Watch<'_, '_> {
         self.follower.last().is_none() && boottime().since(self.started_at) < ELECTION_TIMEOUT
     }
 
-    fn show(&mut self, status: JobStatus) -> FollowState {
+    fn observe_and_print(&mut self, status: JobStatus) -> FollowState {
         let update = self.follower.observe(status, now());
-        if self.timeout == Timeout::Default && self.follower.has_server_deadline() {
-            self.deadline = self.timeout.deadline();
+        if self.timeout == Timeout::Default {
+            self.extend_default_deadline();
         }
-        if let Some(at) = self.follower.next_deadline(now()).filter(|_| self.timeout == Timeout::Default) {
-            self.deadline = self.deadline.max(Some(boottime().plus(at.since(now()) + FOLLOW_TIMEOUT)));
+
+        for line in &update.lines {
+            self.progress.borrow_mut().line(line);
         }
-        update.lines.iter().for_each(|line| self.progress.borrow_mut().line(line));
         update.outcome
     }
 
+    /// Keeps the default timeout from expiring before the deadlines of the deployment do.
+    fn extend_default_deadline(&mut self) {
+        if self.follower.has_server_deadline() {
+            self.deadline = self.timeout.deadline();
+        }
+        if let Some(at) = self.follower.next_deadline(now()) {
+            let extended = boottime().plus(at.since(now()) + FOLLOW_TIMEOUT);
+            self.deadline = self.deadline.max(Some(extended));
+        }
+    }
+
+    /// Returns whether the job still counts as failing, although all its allocations are healthy or complete.
     fn is_recovering(&self) -> bool {
         self.follower.last().is_some_and(|status| {
             let all_run = status.groups.values().all(|group| group.healthy + group.complete >= group.desired);
@@ -207,7 +247,7 @@ pub struct FollowOptions {
     pub skip_min_healthy_time: bool,
     /// Whether the command exits with the exit code of a failed task.
     pub pass_exit_code: bool,
-    /// Whether healthy canaries that wait for a promotion count as a failure.
+    /// Whether it is a failure if copies keep an older version, as with unpromoted canaries or on cordoned nodes.
     pub needs_all_copies: bool,
 }
 

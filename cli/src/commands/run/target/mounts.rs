@@ -16,22 +16,34 @@ const HOST_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 pub(super) fn record(file: &mut CheckedFile, reading: &ReadOptions) {
     let Some(embedded) = file.embedded.as_deref_mut() else { return };
     let (Ok([job]), Some(project)) = (embedded.result.as_deref(), &embedded.project) else { return };
-    let files: Vec<_> =
-        job.groups.values().flat_map(|it| it.tasks.values()).flat_map(|it| &it.files).collect();
+    let tasks = job.groups.values().flat_map(|group| group.tasks.values());
+    let files: Vec<_> = tasks.flat_map(|task| &task.files).collect();
     if files.is_empty() || project.local_paths.iter().any(|path| path.is_relative()) {
         return;
     }
-    let own: Vec<_> = files.into_iter().filter(|file| !HOST_FILES.contains(&file.to.as_str())).collect();
-    let hash = proto::token::hash(&serde_json::to_vec(&own).unwrap_or_default());
-    let hash = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+
+    let project_files: Vec<_> =
+        files.into_iter().filter(|file| !HOST_FILES.contains(&file.to.as_str())).collect();
+    let digest = proto::token::hash(&serde_json::to_vec(&project_files).unwrap_or_default());
+    let hash = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     let copies = MountedFiles { host: crate::host::host_name(), hash, directory: None };
-    set(embedded, &copies);
-    let directory = match &reading.compose.project_directory {
-        _ if reading.compose.embed_files => None,
-        Some(directory) => std::path::absolute(directory).ok(),
-        None => Path::new(&file.name).canonicalize().ok().and_then(|it| Some(it.parent()?.to_owned())),
-    };
-    set(file, &MountedFiles { directory: directory.map(|it| it.display().to_string()), ..copies });
+    set_origin_mounts(embedded, &copies);
+
+    let directory = mounted_directory(file, reading).map(|directory| directory.display().to_string());
+    set_origin_mounts(file, &MountedFiles { directory, ..copies });
+}
+
+/// Returns the directory that real mounts are relative to. Returns `None` if the files are copied, or if the
+/// directory cannot be resolved.
+fn mounted_directory(file: &CheckedFile, reading: &ReadOptions) -> Option<PathBuf> {
+    if reading.compose.embed_files {
+        return None;
+    }
+    if let Some(directory) = &reading.compose.project_directory {
+        return std::path::absolute(directory).ok();
+    }
+    let path = Path::new(&file.name).canonicalize().ok()?;
+    path.parent().map(Path::to_path_buf)
 }
 
 /// Reads the project again in the existing job's form, if another host has submitted the same files and the command
@@ -43,24 +55,30 @@ pub(super) fn keep_form(
     paths: &[PathBuf],
 ) -> Option<ReadOptions> {
     let old = existing.origin.mounts.as_ref()?;
-    let origin = file.result.as_ref().ok()?.first()?.origin.as_deref().filter(|it| !it.file.is_empty())?;
-    let is_unchanged = origin.mounts.as_ref().is_some_and(|new| new.hash == old.hash && new.host != old.host);
-    let is_chosen = reading.compose.embed_files || reading.compose.project_directory.is_some();
+    let job = file.result.as_ref().ok()?.first()?;
+    let origin = job.origin.as_deref().filter(|origin| !origin.file.is_empty())?;
+
+    let is_same_from_other_host =
+        origin.mounts.as_ref().is_some_and(|new| new.hash == old.hash && new.host != old.host);
+    let chooses_form = reading.compose.embed_files || reading.compose.project_directory.is_some();
     let is_pinned_there = existing.job.groups.values().any(|group| group.placement.node == reading.node);
-    if !is_unchanged || is_chosen || (reading.node.is_some() && !is_pinned_there) {
+    let chooses_other_node = reading.node.is_some() && !is_pinned_there;
+    if !is_same_from_other_host || chooses_form || chooses_other_node {
         return None;
     }
+
     let mut kept = reading.clone();
     kept.compose.embed_files = old.directory.is_none();
     kept.compose.project_directory = old.directory.as_ref().map(PathBuf::from);
+
     let checked = files::check_separately(paths, &kept, kept.format, Some(&existing.job.key.namespace));
     *file = checked.into_iter().find(|again| again.name == file.name)?;
     file.embedded = None;
-    set(file, old);
+    set_origin_mounts(file, old);
     Some(kept)
 }
 
-fn set(file: &mut CheckedFile, mounts: &MountedFiles) {
+fn set_origin_mounts(file: &mut CheckedFile, mounts: &MountedFiles) {
     for job in file.result.iter_mut().flatten() {
         job.origin.get_or_insert_default().mounts = Some(mounts.clone());
     }

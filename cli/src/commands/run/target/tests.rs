@@ -1,5 +1,6 @@
 use clap::{Args as _, FromArgMatches as _};
 use proto::model::{Eligibility, Liveness, Resources};
+use proto::view::NodeView;
 
 use super::*;
 
