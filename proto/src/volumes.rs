@@ -12,6 +12,9 @@ pub struct Request {
     pub namespace: String,
     pub volumes: Vec<Volume>,
     pub operation: Operation,
+    /// The ID of the transfer that the request belongs to, for the agent's log.
+    #[serde(default)]
+    pub transfer: Option<u64>,
 }
 
 /// Each message on standard output holds one encoded reply, except for [`Self::Export`].
@@ -55,6 +58,32 @@ pub enum Operation {
     Export { is_stopped: bool },
     /// Replaces the data of the only volume with the tar file on standard input.
     Import,
+}
+
+impl Operation {
+    /// Returns the name for a log line. The `Debug` output would reveal the secret of a [`Ticket`].
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Measure => "measure",
+            Self::Inspect => "inspect",
+            Self::Find => "find",
+            Self::Examine => "examine",
+            Self::Mark(_) => "mark",
+            Self::Probe(_) => "probe",
+            Self::FindProbe(_) => "find_probe",
+            Self::SetAside(_) => "set_aside",
+            Self::PutBack(_) => "put_back",
+            Self::CopyBack(_) => "copy_back",
+            Self::RemoveAside(_) => "remove_aside",
+            Self::Create => "create",
+            Self::Remove => "remove",
+            Self::Receive(_) => "receive",
+            Self::Send { .. } => "send",
+            Self::Export { .. } => "export",
+            Self::Import => "import",
+        }
+    }
 }
 
 /// Pairs the sender and the receiver of one move.

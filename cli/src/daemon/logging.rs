@@ -1,4 +1,7 @@
 //! Sets up logging to standard error for the daemons.
+//!
+//! Every format prints the fields of the enclosing spans, so an event must not repeat them. Spans have the level
+//! `error`, which keeps them enabled at every log level.
 
 use proto::error::Error;
 use tracing::field::{Field, Visit};
@@ -7,7 +10,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
-use tracing_subscriber::fmt::{FmtContext, FormatEvent};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormattedFields};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -62,7 +65,12 @@ impl LogLevelHandle {
 pub fn init(level: &str, json: bool, global: &Global) -> Result<LogLevelHandle, Error> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?);
     if json || global.json {
-        let builder = builder.json().with_writer(LogOutput::new(Format::Json)).with_filter_reloading();
+        // The list `spans` already includes the current span.
+        let builder = builder
+            .json()
+            .with_current_span(false)
+            .with_writer(LogOutput::new(Format::Json))
+            .with_filter_reloading();
         let handle = builder.reload_handle();
         install(builder.finish());
         return Ok(LogLevelHandle(Box::new(move |filter| handle.reload(filter).is_ok())));
@@ -95,7 +103,7 @@ pub fn init_with(
 ) -> Result<(), Error> {
     let output = LogOutput::new(if json { Format::Json } else { Format::Text });
     let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?).with_writer(output);
-    install(builder.event_format(LineFormat(line)).finish());
+    install(builder.fmt_fields(LineFields).event_format(LineFormat(line)).finish());
     Ok(())
 }
 
@@ -109,18 +117,34 @@ where
 {
     fn format_event(
         &self,
-        _: &FmtContext<'_, S, N>,
+        context: &FmtContext<'_, S, N>,
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> std::fmt::Result {
         let level = event.metadata().level().as_str().to_lowercase().replace("warn", "warning");
         let mut parts = Parts(Vec::new());
         event.record(&mut parts);
+        for span in context.event_scope().into_iter().flat_map(|scope| scope.from_root()) {
+            let extensions = span.extensions();
+            let fields = extensions.get::<FormattedFields<N>>();
+            parts.0.extend(fields.map(|formatted| formatted.fields.clone()));
+        }
         writeln!(writer, "{}", (self.0)(&format!("{level}: {}", parts.0.join("; "))))
     }
 }
 
-/// The message and the fields of an event.
+/// Formats the fields of a span as [`LineFormat`] does those of an event.
+struct LineFields;
+
+impl<'writer> FormatFields<'writer> for LineFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut parts = Parts(Vec::new());
+        fields.record(&mut parts);
+        writer.write_str(&parts.0.join("; "))
+    }
+}
+
+/// The message and the fields of an event or a span.
 struct Parts(Vec<String>);
 
 impl Visit for Parts {

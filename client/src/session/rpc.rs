@@ -11,6 +11,7 @@ use proto::view::ImagePull;
 use proto::wire::v1::agent_response::Kind as Response;
 use proto::wire::v1::{self, AgentRequest, AgentResponse, agent_message, agent_request};
 use tokio::time::{Instant, timeout_at};
+use tracing::Instrument as _;
 
 use super::task_ops::{TaskOps, admit, error_to_wire, not_running, owner_of};
 use super::uplink::Uplink;
@@ -36,7 +37,7 @@ pub(super) fn serve(ops: &Arc<TaskOps>, uplink: &Uplink, request: AgentRequest) 
     let (ops, uplink) = (ops.clone(), uplink.clone());
     let tracker = ops.tasks.tracker.clone();
     // This task outlives the session, so the request completes and its response is cached for a retry.
-    tracker.spawn(async move {
+    let respond = async move {
         let kind = match admit(&ops.tasks.limits.requests, request.requester.as_ref()) {
             Ok(_permit) => {
                 ops.response_cell(&request.request_id).get_or_init(|| handle(&ops, request)).await.clone()
@@ -45,7 +46,8 @@ pub(super) fn serve(ops: &Arc<TaskOps>, uplink: &Uplink, request: AgentRequest) 
         };
         // The session may have ended.
         let _ = uplink.send(agent_message::Kind::Response(AgentResponse { number, kind: Some(kind) })).await;
-    });
+    };
+    tracker.spawn(respond.in_current_span());
 }
 
 /// Serves a request for a log or exec connection. If `serve` opens no connection, sends its error on the session.

@@ -128,9 +128,10 @@ impl Work {
     /// Runs the request on a new thread, which owns `guard`.
     async fn spawn(self, input: Input, guard: impl Send + 'static) -> Result<(), Failure> {
         let ((done, result), tracked) = (oneshot::channel(), self.node.tasks.tracker.token());
+        let span = tracing::Span::current();
         std::thread::Builder::new().name("volumes".into()).spawn(move || {
             let _guards = (guard, tracked);
-            done.send(self.run(input)).ok();
+            done.send(span.in_scope(|| self.run(input))).ok();
         })?;
         result.await.map_err(|error| Failure::Interrupted(io::Error::other(error)))?
     }

@@ -16,11 +16,13 @@ use proto::api::grpc::PATH_PREFIX;
 use proto::api::{Access, Capability, Mode};
 use proto::error::{Error, Kind};
 use tonic::transport::server::TcpConnectInfo;
+use tracing::Instrument as _;
 
 use super::admission::{Ticket, run_fairly};
 use super::audit::Attempt;
 use super::credential::Credential;
 use super::http::HttpError;
+use super::request_log::RequestLog;
 use super::serve::Gate;
 use super::ui::responses::{error_page, is_page, to_login};
 use super::ui::session::{self, Session};
@@ -28,12 +30,31 @@ use super::{Context, forward, origin, revocation, ui};
 use crate::api::handlers::Caller;
 use crate::limits::{Budget, Limits};
 
+/// The state of the middleware of one route.
+#[derive(Clone)]
+pub(super) struct Guard {
+    pub(super) context: Context,
+    /// The path with its placeholders, such as `/v1/jobs/{name}`.
+    pub(super) route: Arc<str>,
+    pub(super) access: Access,
+    pub(super) mode: Mode,
+}
+
 /// The middleware in front of every route. Adds the [`Caller`] to the extensions of a request that is handled here.
-pub(super) async fn guard(
-    State((context, access, mode)): State<(Context, Access, Mode)>,
-    request: Request,
-    next: Next,
-) -> Response {
+pub(super) async fn guard(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
+    // Raft messages are too frequent for a span, and the session of an agent has its own.
+    let is_internal = matches!(guard.access, Access::Needs(Capability::Peer | Capability::Node));
+    let log = if is_internal { None } else { Some(RequestLog::start(&mut request, &guard.route)) };
+    let span = log.as_ref().map_or_else(tracing::Span::none, |log| log.span.clone());
+
+    let mut response = respond(guard, request, next).instrument(span).await;
+    if let Some(log) = log {
+        log.finish(&mut response);
+    }
+    response
+}
+
+async fn respond(Guard { context, access, mode, .. }: Guard, request: Request, next: Next) -> Response {
     let grpc = is_grpc(request.uri());
     let page = is_page(request.method(), request.uri()).then(|| request.uri().clone());
     let mut attempt = Attempt::new(&request, source(&request));
@@ -192,6 +213,7 @@ async fn serve_client(
     }
     let caller = credential.caller(&context.cluster)?;
     accept(&caller, &request)?;
+    tracing::debug!(actor = caller.actor, "handling the request on this server");
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(credential.clone());
     let handling =

@@ -10,13 +10,13 @@ use pki::Member;
 use pki::tls::{AcceptError, Peer};
 use proto::api::cluster::AppendAudit;
 use proto::api::grpc::{PATH_PREFIX, Prepared};
-use proto::error::Error;
 use proto::view::{AuditEntry, AuditResult};
 use server_core::state::Kind;
 use tokio::time::{sleep, timeout};
 
 use super::Context;
 use super::credential::Credential;
+use super::request_log::error_of;
 use crate::cluster::{Actor, Cluster};
 
 /// Time between two batches of one server. It limits the Raft writes that denied requests can cause.
@@ -49,9 +49,7 @@ impl Attempt {
     /// Queues an entry if this server has denied the request. A response from the leader has no extensions, so
     /// a forwarded request is recorded only once.
     pub(super) fn record_if_denied(self, cluster: &Cluster, response: &Response) {
-        let status = response.extensions().get::<tonic::Status>();
-        let error = status.map(Error::from).or_else(|| response.extensions().get().cloned());
-        let Some(error) = error.filter(|error| error.kind.is_denial()) else { return };
+        let Some(error) = error_of(response).filter(|error| error.kind.is_denial()) else { return };
         let mut message = error.message;
         let (name, source) = match self.credential {
             Some(credential) => {

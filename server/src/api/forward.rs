@@ -171,6 +171,7 @@ pub(super) async fn to_leader(
     addr: &str,
     request: Request,
 ) -> Result<Response, Error> {
+    tracing::debug!(leader = addr, "forwarding the request");
     tokio::select! {
         response = send(&context.forward, credential, addr, request) => response,
         () = leader_lost(context.cluster.leadership(), addr) => {

@@ -15,6 +15,7 @@ mod grpc;
 pub mod handlers;
 mod http;
 mod origin;
+mod request_log;
 mod revocation;
 mod routes;
 mod serve;
@@ -99,18 +100,22 @@ pub fn router(context: Context, services: Routes) -> Router {
         .max_decoding_message_size(MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES);
     let grpc = services.add_service(control).prepare().into_axum_router();
-    let guard = |access, mode| middleware::from_fn_with_state((context.clone(), access, mode), access::guard);
+    let guard = |route: &str, access, mode| {
+        let guard = access::Guard { context: context.clone(), route: route.into(), access, mode };
+        middleware::from_fn_with_state(guard, access::guard)
+    };
     let mut router = Router::new();
     for Endpoint { path, access, mode, handler, .. } in routes::endpoints().chain(routes::ui_routes()) {
-        router = router.route(path, handler.route_layer(guard(access, mode)));
+        router = router.route(path, handler.route_layer(guard(path, access, mode)));
     }
     router = router.layer(DefaultBodyLimit::max(HTTP_BODY_BYTES));
     for Rpc { method, access, mode, handler } in routes::rpcs() {
         let handler = handler.unwrap_or_else(|| post_service(grpc.clone()));
-        router = router.route(&format!("{PATH_PREFIX}{method}"), handler.route_layer(guard(access, mode)));
+        let path = format!("{PATH_PREFIX}{method}");
+        router = router.route(&path, handler.route_layer(guard(&path, access, mode)));
     }
     // Only an authenticated caller learns that a route does not exist.
-    let unlisted = guard(Access::Needs(Capability::Read), Mode::LocalRead);
+    let unlisted = guard("unknown", Access::Needs(Capability::Read), Mode::LocalRead);
     router
         .fallback(unlisted_path.layer(unlisted.clone()))
         .method_not_allowed_fallback(unlisted_method.layer(unlisted))

@@ -29,7 +29,7 @@ impl Duplicates {
             self.0.lock().insert(node, Instant::now());
         }
         if raised.is_none() {
-            tracing::warn!(%node, "{message}");
+            tracing::warn!(node_id = %node, "{message}");
             // After an error, the next attempt of the duplicate raises the condition.
             cluster.propose(Kind::ReportDuplicate { node, message: Some(message.to_owned()) }).await.ok();
         }

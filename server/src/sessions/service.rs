@@ -5,6 +5,7 @@ use proto::wire::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use tracing::Instrument as _;
 
 use super::{Hub, exec, logs, session};
 
@@ -30,7 +31,9 @@ impl v1::agent_server::Agent for Service {
         let certified = request.extensions().get::<Peer>().and_then(|peer| peer.identity.clone());
         let source = request.remote_addr().map(|addr| addr.ip());
         let session = session::run(self.hub.clone(), certified, source, request.into_inner(), out);
-        tokio::spawn(proto::panic::contain_future(session));
+        // The registration records the node's name.
+        let span = tracing::error_span!("session", node = tracing::field::Empty);
+        tokio::spawn(proto::panic::contain_future(session).instrument(span));
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 

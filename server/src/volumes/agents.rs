@@ -22,6 +22,8 @@ pub struct Agents {
     pub hub: Hub,
     pub requester: v1::Requester,
     pub namespace: String,
+    /// The ID of the transfer that the requests belong to.
+    pub transfer: Option<u64>,
 }
 
 /// A request that an agent is working on. Dropping it cancels the work.
@@ -43,7 +45,13 @@ impl Agents {
         volumes: &[Volume],
         operation: Operation,
     ) -> Result<Running, Error> {
-        let request = Request { namespace: self.namespace.clone(), volumes: volumes.to_vec(), operation };
+        tracing::debug!(node = self.name(node), operation = operation.name(), "sending a volume request");
+        let request = Request {
+            namespace: self.namespace.clone(),
+            volumes: volumes.to_vec(),
+            operation,
+            transfer: self.transfer,
+        };
         let volumes = encoding::encode(&request).into();
         self.open(node, v1::OpenExec { volumes, ..Default::default() }).await
     }

@@ -8,6 +8,7 @@ use proto::volumes::{Inspection, Operation};
 use proto::wire::v1::{self, exec_end, exec_input, exec_output};
 use server_core::state::volumes::{Step, Writer};
 use tokio::sync::mpsc;
+use tracing::Instrument as _;
 
 use super::Driver;
 use crate::sessions::ExecChannels;
@@ -34,7 +35,8 @@ impl Driver {
         is_restoring: bool,
     ) -> ExecChannels {
         let ((input, from_client), (to_client, output)) = (mpsc::channel(QUEUED), mpsc::channel(QUEUED));
-        tokio::spawn(async move {
+        let span = self.span();
+        let work = async move {
             let mut client = Client { input: from_client, output: to_client };
             let result = match options.import {
                 true => self.import(&volume, (options.replace, is_restoring), &mut client).await,
@@ -46,7 +48,8 @@ impl Driver {
             };
             let kind = Some(result.map_or_else(failure, |()| exec_end::Kind::Code(0)));
             client.send(exec_output::Kind::End(v1::ExecEnd { kind })).await;
-        });
+        };
+        tokio::spawn(work.instrument(span));
         ExecChannels { input, output }
     }
 

@@ -45,7 +45,7 @@ impl Agents {
         let transfer = plan_transfer(&state, record, from_ref(volume), (random_u64(), Phase::Checking))?;
 
         let key = (*record.key).clone();
-        let mut driver = Driver { agents: self.in_namespace(&key.namespace), key, transfer };
+        let mut driver = Driver::new(self.in_namespace(&key.namespace), key, transfer);
         driver.plan_move(record, None, replace).await?;
         Ok(driver)
     }

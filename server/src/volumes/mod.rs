@@ -33,8 +33,22 @@ pub struct Driver {
 }
 
 impl Driver {
+    #[must_use]
+    pub fn new(agents: Agents, key: JobKey, transfer: Transfer) -> Self {
+        Self { agents: Agents { transfer: Some(transfer.id), ..agents }, key, transfer }
+    }
+
+    /// Returns a span for work on the transfer. The agents log the same ID.
+    #[must_use]
+    pub fn span(&self) -> tracing::Span {
+        let transfer_id = format!("{:016x}", self.transfer.id);
+        tracing::error_span!("transfer", %transfer_id, job = %self.key)
+    }
+
     /// Commits a step. It retries while this server is the leader, because the job may be waiting for that step.
     pub async fn step(&self, step: Step) -> Result<(), Error> {
+        log_step(&step);
+
         let cluster = &self.agents.cluster;
         loop {
             let (key, step) = (self.key.clone(), Box::new(step.clone()));
@@ -90,5 +104,18 @@ impl Driver {
 
     async fn until_unused(&self, is_selected: fn(&Group) -> bool) {
         self.agents.until(|state| self.user(state, is_selected).is_none().then_some(())).await;
+    }
+}
+
+fn log_step(step: &Step) {
+    match step {
+        Step::Begin(transfer) => tracing::info!(phase = ?transfer.phase, "beginning the transfer"),
+        Step::Advance(phase, progress) => tracing::debug!(?phase, "{progress}"),
+        Step::Import(volume) => tracing::debug!(%volume, "importing a volume"),
+        Step::Imported(volume, _) => tracing::debug!(%volume, "the import has ended"),
+        Step::Emptied(_) => tracing::debug!("the volumes are empty"),
+        Step::Reverted => tracing::debug!("the previous data is back"),
+        Step::Finish(_) => tracing::info!("finishing the transfer"),
+        Step::Fail(cause) => tracing::warn!(%cause, "the transfer failed"),
     }
 }

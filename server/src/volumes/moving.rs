@@ -13,6 +13,7 @@ use server_core::scheduler::{check_target, choose_target};
 use server_core::state::volumes::{Phase, Step, Transfer, Unbound};
 use server_core::state::{JobRecord, State};
 use tokio::sync::oneshot;
+use tracing::Instrument as _;
 
 use super::Driver;
 use super::agents::Running;
@@ -60,14 +61,16 @@ impl Driver {
     /// Begins a planned move, which then goes on in the background.
     pub async fn start_move(self) -> Result<(), Error> {
         let (begun, result) = oneshot::channel();
-        tokio::spawn(async move {
+        let span = self.span();
+        let work = async move {
             let result = self.step(Step::Begin(self.transfer.clone())).await;
             begun.send(result.clone()).ok();
             let moved = async { self.unless_interrupted(result.map(|()| self.copy())?).await };
             if self.conclude(moved.await).await.is_ok() {
                 self.supersede_source().await;
             }
-        });
+        };
+        tokio::spawn(work.instrument(span));
         result.await.map_err(|_| stopping())?
     }
 
@@ -76,7 +79,7 @@ impl Driver {
         let Transfer { from, volumes, .. } = &self.transfer;
         if let Err(error) = self.agents.run(*from, volumes, Operation::Mark(Some(DataFlag::Superseded))).await
         {
-            tracing::warn!(job = %self.key, %error, "cannot flag the old copy of the moved volumes");
+            tracing::warn!(%error, "cannot flag the old copy of the moved volumes");
         }
     }
 

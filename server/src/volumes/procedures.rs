@@ -25,7 +25,7 @@ enum Procedure {
 pub async fn run(cluster: Cluster, hub: Hub) {
     let mut epochs = cluster.leader_epochs();
     let requester = Requester { token: "leader".to_owned(), is_admin: true };
-    let agents = Agents { cluster, hub, requester, namespace: String::new() };
+    let agents = Agents { cluster, hub, requester, namespace: String::new(), transfer: None };
 
     while epochs.wait_for(Option::is_some).await.is_ok() {
         tokio::select! {

@@ -10,6 +10,7 @@ use proto::volumes::{Inspection, Operation};
 use server_core::state::State;
 use server_core::state::volumes::{Phase, Restore, Source, Step, Transfer};
 use tokio::time::{sleep, timeout};
+use tracing::Instrument as _;
 
 use super::{Agents, Driver, RETRY_INTERVAL};
 
@@ -23,19 +24,22 @@ pub(super) async fn advance(agents: Agents, key: &JobKey) -> Result<(), Error> {
     let active = agents.cluster.snapshot().jobs.get(key).and_then(|record| record.active_transfer().cloned());
     let Some(transfer) = active else { return Ok(()) };
     let Some(restore) = transfer.restore.clone() else { return Ok(()) };
-    let driver = Driver { agents, key: key.clone(), transfer };
+    let driver = Driver::new(agents, key.clone(), transfer);
+    advance_phase(&driver, &restore).instrument(driver.span()).await
+}
 
+async fn advance_phase(driver: &Driver, restore: &Restore) -> Result<(), Error> {
     let work = async {
         match driver.transfer.phase {
-            Phase::Emptying => driver.empty(&restore).await,
-            Phase::Reverting => driver.revert(&restore).await,
-            _ => driver.fill_from_source(&restore).await,
+            Phase::Emptying => driver.empty(restore).await,
+            Phase::Reverting => driver.revert(restore).await,
+            _ => driver.fill_from_source(restore).await,
         }
     };
     let Err(error) = driver.unless_interrupted(work).await else { return Ok(()) };
 
     let state = driver.agents.cluster.snapshot();
-    let current = state.jobs.get(key).and_then(|record| record.active_transfer());
+    let current = state.jobs.get(&driver.key).and_then(|record| record.active_transfer());
     if current.is_none_or(|current| current.phase != driver.transfer.phase) {
         return Ok(());
     }
@@ -132,13 +136,14 @@ impl Driver {
         // The end of the transfer cancels the caller, so the cleanup needs its own task.
         let (finished, result) = tokio::sync::oneshot::channel();
         let driver = self.clone();
-        tokio::spawn(async move {
+        let finish = async move {
             let result = driver.step(Step::Finish(ids)).await;
             finished.send(result.clone()).ok();
             if result.is_ok() {
                 driver.clean_up().await;
             }
-        });
+        };
+        tokio::spawn(finish.in_current_span());
         result.await.map_err(|_| crate::errors::stopping())?
     }
 

@@ -11,6 +11,7 @@ use proto::model::Pull;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use super::body::{create_body, has_own_network};
 use super::containers::{TaskContainer, is_running, last_start, name_of};
@@ -315,10 +316,12 @@ impl Shared {
         } else {
             let (daemon, conditions) = (self.daemon.clone(), self.executor.conditions());
             let source = output::Source { docker_id, pid };
-            tokio::spawn(output::follow(daemon, conditions, source, id.clone(), target, done));
+            tokio::spawn(
+                output::follow(daemon, conditions, source, id.clone(), target, done).in_current_span(),
+            );
         }
         if !is_supervised && spec.is_some() {
-            tokio::spawn(self.clone().publish_exit(id, None));
+            tokio::spawn(self.clone().publish_exit(id, None).in_current_span());
         }
         Ok(Ok(started))
     }

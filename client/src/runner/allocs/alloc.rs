@@ -20,6 +20,7 @@ use proto::time::BootTime;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
+use tracing::Instrument as _;
 
 use super::health::{self, AllocChecks};
 use super::log;
@@ -208,6 +209,9 @@ pub(super) struct Alloc {
 
 /// Spawns the actor of an allocation. It applies `events` first.
 pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent)>) -> Handle {
+    let span = tracing::error_span!("allocation", alloc = %record.id, job = %record.spec.job_key());
+    let _entered = span.enter();
+
     let (sender, inbox) = mpsc::channel(ALLOC_INBOX);
     let spec = Arc::new(record.spec.clone());
     let (view, view_rx) = watch::channel(View {
@@ -256,7 +260,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
     alloc.watch_registries();
     alloc.report();
     let tracker = alloc.shared.tracker.clone();
-    tracker.spawn(alloc.run(events));
+    tracker.spawn(alloc.run(events).instrument(span.clone()));
     Handle { inbox: sender, view: view_rx }
 }
 
@@ -303,7 +307,7 @@ impl Alloc {
             }
             Message::Stop(default_shutdown_delay) => {
                 if self.record.flags.request_stop(default_shutdown_delay) {
-                    tracing::info!(alloc = %self.record.id, "stop requested");
+                    tracing::info!("stop requested");
                     self.lifecycle_dirty = true;
                 }
                 self.apply_events(Vec::new()).await;
@@ -405,7 +409,7 @@ impl Alloc {
         let mut decision =
             lifecycle::decide(&self.spec.group, &record.tasks, record.flags, self.shared.now());
         if decision.flags.timed_out && !record.flags.timed_out {
-            tracing::warn!(alloc = %record.id, "allocation exceeded max_run");
+            tracing::warn!("allocation exceeded max_run");
         }
         self.lifecycle_dirty |= decision.flags != record.flags;
         record.flags = decision.flags;
@@ -417,7 +421,7 @@ impl Alloc {
     async fn step(&mut self, name: &str, mut event: TaskEvent) {
         self.redact(name, &mut event);
         let has_process = self.record.tasks.get(name).is_some_and(|task| task.pid != 0);
-        log::task_event(self.record.id, name, &event, has_process);
+        log::task_event(name, &event, has_process);
         let is_start = matches!(event, TaskEvent::Started { .. });
         let has_run = is_start || matches!(event, TaskEvent::Exited(_));
         let (spec, timed_out) = (self.spec.clone(), self.record.flags.timed_out);

@@ -135,7 +135,7 @@ impl Alloc {
 
     /// Kills all tasks. During a graceful stop, a database goes on committing for its connected clients.
     pub(super) async fn kill(&mut self) {
-        tracing::warn!(alloc = %self.record.id, "killing the allocation, because its data has been superseded");
+        tracing::warn!("killing the allocation, because its data has been superseded");
         self.is_superseded = true;
         self.lifecycle_dirty |= self.record.flags.request_stop(Duration::ZERO);
 

@@ -265,9 +265,9 @@ impl Alloc {
         self.shared.tasks.driver.containers().set_logins(id, Default::default());
         self.shared.views.lock().remove(&id);
         match self.shared.tasks.run_for(self.spec.job_key(), move || store.remove(id)).await {
-            Ok(Ok(())) => tracing::debug!(alloc = %id, "allocation removed"),
-            Ok(Err(error)) => tracing::warn!(alloc = %id, %error, "cannot remove allocation directory"),
-            Err(error) => tracing::error!(alloc = %id, %error, "internal error while removing allocation"),
+            Ok(Ok(())) => tracing::debug!("allocation removed"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot remove allocation directory"),
+            Err(error) => tracing::error!(%error, "internal error while removing allocation"),
         }
         self.shared.tasks.cleanups.send_if_modified(|pending| pending.remove(&id));
     }

@@ -2,6 +2,7 @@
 
 use client_core::hold::{self, PrepareFailure};
 use proto::model::ExitReason;
+use tracing::Instrument as _;
 
 use super::alloc::{Alloc, Message};
 use crate::runner::tasks::{preflight, secrets};
@@ -34,7 +35,7 @@ impl Alloc {
             }
         };
         let cancel = self.shared.token.child_token();
-        self.shared.tracker.spawn(cancel.clone().run_until_cancelled_owned(prepare));
+        self.shared.tracker.spawn(cancel.clone().run_until_cancelled_owned(prepare).in_current_span());
         self.preparation = Some(cancel.drop_guard());
     }
 

@@ -187,7 +187,7 @@ impl Alloc {
         }
         let mut kept = self.spec.ports.clone();
         for Conflict { name, number, .. } in &conflicts {
-            tracing::info!(alloc = %self.record.id, name, number, "dynamic port is in use; choosing another one");
+            tracing::info!(name, number, "dynamic port is in use; choosing another one");
             kept.remove(name);
         }
         if self.assign_ports(kept).map_err(start_failure)? {

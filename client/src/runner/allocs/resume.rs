@@ -53,7 +53,7 @@ impl Alloc {
         if wait.is_some() {
             commands.retain(|(_, command)| *command != TaskEvent::Start);
             if before.is_none_or(|before| before.wait != wait) {
-                tracing::info!(alloc = %self.record.id, reason = ?wait, "interrupted tasks wait before they start");
+                tracing::info!(reason = ?wait, "interrupted tasks wait before they start");
             }
         }
         let wake_at = wait.as_ref().map(|_| now.boot.plus(POLL_INTERVAL));

@@ -11,6 +11,7 @@ use proto::ids::{AllocId, random_u64};
 use proto::model::{ExitReason, OnChange, TaskFile, Template};
 use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
+use tracing::Instrument as _;
 
 use super::alloc::{Alloc, Message, Shared, WeakHandle};
 use super::problems::name_of;
@@ -70,7 +71,7 @@ impl Alloc {
             alloc: self.sender.clone(),
         };
         let cancel = self.shared.token.child_token();
-        self.shared.tracker.spawn(cancel.clone().run_until_cancelled_owned(watcher.run()));
+        self.shared.tracker.spawn(cancel.clone().run_until_cancelled_owned(watcher.run()).in_current_span());
         self.guard
             .insert(name.to_owned(), WatcherGuard { attempt: task.attempt, _cancel: cancel.drop_guard() });
     }

@@ -91,7 +91,7 @@ async fn remove_dirs(context: &Context, spec: &Spec, alloc: AllocId, task: &str)
     let dirs = TaskDirs::new(&context.store.alloc_dir(alloc), task);
     let remove = move || remove_unless_mounted(&dirs.artifacts).and(remove_unless_mounted(&dirs.task));
     if let Ok(Err(error)) = context.run_for(spec.job_key(), remove).await {
-        tracing::warn!(%alloc, task, %error, "cannot remove the task's artifacts");
+        tracing::warn!(task, %error, "cannot remove the task's artifacts");
     }
 }
 

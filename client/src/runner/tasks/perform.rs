@@ -106,7 +106,8 @@ impl Context {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
-        self.tracker.spawn_blocking(work).await
+        let span = tracing::Span::current();
+        self.tracker.spawn_blocking(move || span.in_scope(work)).await
     }
 
     /// Runs blocking I/O on another thread, once the job's share of the disk operations allows it.
@@ -160,6 +161,7 @@ pub async fn start(
         let has_waited = artifacts::install(&context, &spec, &id).await? || has_waited;
         Ok(one_off::wait_for_volumes(&context, &spec, AllocId(id.alloc), &id.task).await || has_waited)
     };
+    tracing::debug!(attempt = %id, "waiting for the task's prerequisites");
     match cancel.run_until_cancelled(slow_steps).await {
         Some(Err(reason)) => return TaskEvent::StartFailed { attempt, reason },
         Some(Ok(has_waited)) if !has_waited || deadline.is_none() => {}
@@ -169,6 +171,7 @@ pub async fn start(
             return find(&context, &id).await;
         }
     }
+    tracing::debug!(attempt = %id, "checking volumes and rendering templates");
     match cancel.run_until_cancelled(check_volumes(&context, &spec, &id.task)).await {
         Some(Ok(())) => {}
         Some(Err(reason)) => return TaskEvent::StartFailed { attempt, reason },
@@ -216,6 +219,7 @@ async fn request_start(context: &Context, start: &StartSpec, cancel: &Cancellati
         if cancel.is_cancelled() {
             return find(context, id).await;
         }
+        tracing::debug!(attempt = %id, "sending the start request to the driver");
         let mut result = context.driver.start(start.clone());
         let result = tokio::select! {
             result = &mut result => result,

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
+use tracing::Instrument as _;
 
 use self::failover::{RESPONSE_GRACE, find_successor};
 use super::address::NodeAddress;
@@ -120,7 +121,9 @@ pub async fn run(context: SessionContext, link: watch::Sender<LinkStatus>) {
             };
         }
     };
-    context.cancel.run_until_cancelled(sessions).await;
+    let node = context.identity.borrow().name.clone();
+    let span = tracing::error_span!("session", %node);
+    context.cancel.run_until_cancelled(sessions).instrument(span).await;
 }
 
 /// Logs why there is no session, and publishes the reason in the link status.
@@ -137,11 +140,12 @@ fn report_disconnect(reason: &Disconnect, server: &str, dialer: &Dialer, link: &
         && error.hint.is_empty()
     {
         let (dialer, server) = (dialer.clone(), server.to_owned());
-        tokio::spawn(async move {
+        let probe = async move {
             if let Some(message) = dialer.certificate_rejection(&server).await {
                 tracing::warn!(server, "{message}");
             }
-        });
+        };
+        tokio::spawn(probe.in_current_span());
     }
 }
 
@@ -263,7 +267,7 @@ async fn register(
             let timing = Timing::new(registered.heartbeat_ms, registered.node_timeout_ms);
             if registration.position.is_some_and(|known| known.cluster_epoch != server_position.cluster_epoch)
             {
-                let follow = context.dialer.clone().follow_restored_ca(server.to_owned());
+                let follow = context.dialer.clone().follow_restored_ca(server.to_owned()).in_current_span();
                 context.ops.tasks.tracker.spawn(context.cancel.clone().run_until_cancelled_owned(follow));
             }
             if !registered.replaced_nodes.is_empty() {
@@ -312,7 +316,7 @@ impl Session {
         background.spawn(heartbeat::run(uplink.clone(), context.clock, schedule));
         let apply = apply::run(context.manager.clone(), tasks.clone(), self.newest, uplink.clone(), messages);
         // An aborted task is dropped later. The agent's stop must wait for those that keep the data directory locked.
-        background.spawn(tasks.tracker.track_future(apply));
+        background.spawn(tasks.tracker.track_future(apply.in_current_span()));
         background.spawn(report::monitored(context.monitored.watch(), uplink.clone()));
         background.spawn(report::traffic(tasks.traffic.clone(), uplink.clone()));
         background.spawn(report::statuses(context.outbox.clone(), uplink.clone(), context.clock));
@@ -371,7 +375,7 @@ impl Session {
                 Some(Down::StatusAck(ack)) => context.outbox.acknowledge(ack.batch),
                 Some(Down::OpenLogs(request)) => {
                     let ticket = request.ticket;
-                    let serve = logs::serve(context.clone(), server.to_owned(), request);
+                    let serve = logs::serve(context.clone(), server.to_owned(), request).in_current_span();
                     let connection = rpc::serve_connection(uplink.clone(), ticket, serve);
                     background.spawn(tasks.tracker.track_future(connection));
                 }
@@ -379,7 +383,7 @@ impl Session {
                     // The command is not tied to this session. It has its own connection and survives a
                     // leader change.
                     let ticket = request.ticket;
-                    let serve = exec::serve(context.clone(), server.to_owned(), request);
+                    let serve = exec::serve(context.clone(), server.to_owned(), request).in_current_span();
                     tasks.tracker.spawn(rpc::serve_connection(uplink.clone(), ticket, serve));
                 }
                 Some(Down::Request(request)) => rpc::serve(&context.ops, uplink, request),

@@ -10,6 +10,7 @@ use proto::wire::v1;
 use server_core::scheduler::{RestoreRequest, plan_restore, plan_transfer};
 use server_core::state::volumes::{Phase, Step, Transfer};
 use server_core::state::{JobRecord, State};
+use tracing::Instrument as _;
 
 use super::{Call, Caller, Handler, logs, resolve};
 use crate::api::{Context, views};
@@ -127,7 +128,7 @@ impl Handler for FinishRestore {
         let driver = active(call, (&self.namespace, &self.target), "manual restore", Transfer::awaits_user)?;
         audit(&driver, call.caller, "volume restore --finish").await?;
         let was_allowed = driver.transfer.restore.as_ref().is_some_and(|restore| restore.allow_empty);
-        driver.finish_restore(self.allow_empty || was_allowed).await?;
+        driver.finish_restore(self.allow_empty || was_allowed).instrument(driver.span()).await?;
         latest(&call.cluster.snapshot(), &driver.key)
     }
 }
@@ -187,12 +188,18 @@ pub async fn archive(
 pub(super) fn agents(context: &Context, caller: &Caller, namespace: &str) -> Result<Agents, Error> {
     logs::require_leader(&context.cluster, "operations on volumes")?;
     let (cluster, hub) = (context.cluster.clone(), context.hub.clone());
-    Ok(Agents { cluster, hub, requester: caller.requester(), namespace: namespace.to_owned() })
+    Ok(Agents {
+        cluster,
+        hub,
+        requester: caller.requester(),
+        namespace: namespace.to_owned(),
+        transfer: None,
+    })
 }
 
 fn driver(call: Call<'_>, record: &JobRecord, transfer: Transfer) -> Result<Driver, Error> {
     let agents = agents(call.context, call.caller, &record.key.namespace)?;
-    Ok(Driver { agents, key: (*record.key).clone(), transfer })
+    Ok(Driver::new(agents, (*record.key).clone(), transfer))
 }
 
 pub(super) fn find_job<'s>(
@@ -230,7 +237,7 @@ async fn audit(driver: &Driver, caller: &Caller, action: &str) -> Result<(), Err
 }
 
 async fn commit(driver: &Driver, step: Step) -> Result<TransferView, Error> {
-    driver.step(step).await?;
+    driver.step(step).instrument(driver.span()).await?;
     latest(&driver.agents.cluster.snapshot(), &driver.key)
 }
 

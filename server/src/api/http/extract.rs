@@ -34,8 +34,17 @@ impl<S: Send + Sync, O: Operation> FromRequest<S> for Decoded<O> {
         let Body(body) = Body::from_request(request, state).await.map_err(HttpError::into_response)?;
 
         let (operation, id) = O::from_http(path, query, body);
-        Ok(Self(operation, parse_request_id(id.as_deref()).map_err(reject)?))
+        Ok(Self(operation, idempotency_key(id.as_deref()).map_err(reject)?))
     }
+}
+
+/// Parses the parameter `request_id`. The request's span began before it was known, so a log line connects the two.
+fn idempotency_key(parameter: Option<&str>) -> Result<RequestId, Error> {
+    let key = parse_request_id(parameter)?;
+    if parameter.is_some() {
+        tracing::debug!(%key, "the request has an idempotency key");
+    }
+    Ok(key)
 }
 
 /// Refuses all parameters, for an endpoint that is no operation.

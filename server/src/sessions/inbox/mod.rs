@@ -95,7 +95,7 @@ impl Inbox {
                     | ProposeError::Unknown
                     | ProposeError::TooLarge { .. }),
                 ) => {
-                    tracing::debug!(node = %self.node, %error, "cannot commit status reports; retrying");
+                    tracing::debug!(%error, "cannot commit status reports; retrying");
                     let outcome = self.propose(statuses.clone(), RETRY_INTERVAL);
                     self.in_flight = Some(InFlight { acks, statuses, outcome });
                 }

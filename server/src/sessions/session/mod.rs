@@ -41,6 +41,16 @@ pub(super) enum SessionEnd {
     Status(Status),
 }
 
+impl SessionEnd {
+    fn reason(&self) -> &str {
+        match self {
+            Self::Disconnected => "the agent disconnected",
+            Self::NotLeader => "this server is not the leader",
+            Self::Status(status) => status.message(),
+        }
+    }
+}
+
 impl From<Error> for SessionEnd {
     fn from(error: Error) -> Self {
         Self::Status(error.into())
@@ -59,7 +69,10 @@ pub(super) async fn run(
     let closing = hub.shared.closing.clone();
     let served = async {
         match register::open(&hub, certified, source, inbound, &out).await {
-            Ok(session) => session.serve().await,
+            Ok(session) => {
+                tracing::debug!(node_id = %session.node, source = source.map(tracing::field::display), "agent registered");
+                session.serve().await
+            }
             Err(end) => end,
         }
     };
@@ -67,6 +80,8 @@ pub(super) async fn run(
     // A stopping server also loses leadership. Report the shutdown to the agent, since that is the cause.
     let end = end.filter(|_| !closing.is_cancelled());
     let end = end.unwrap_or_else(|| SessionEnd::Status(Status::unavailable("the server is stopping")));
+    tracing::debug!(reason = end.reason(), "session ended");
+
     // If the queue is full, the agent is not reading, and closing the stream is enough.
     match end {
         SessionEnd::Disconnected => {}
@@ -308,7 +323,7 @@ impl Session {
     fn send(&self, kind: server_message::Kind) -> Result<(), SessionEnd> {
         let sent = self.out.try_send(Ok(v1::ServerMessage { kind: Some(kind) }));
         sent.map_err(|_| {
-            tracing::warn!(node = %self.node, "disconnecting an agent that is not reading its messages");
+            tracing::warn!("disconnecting an agent that is not reading its messages");
             SessionEnd::Disconnected
         })
     }

@@ -66,6 +66,7 @@ pub(super) async fn open(
     let (position, seen) = (register.position, Revision(register.hello_revision));
     let claim = register.claim.clone().unwrap_or_default();
     let mut registration = read(register)?;
+    tracing::Span::current().record("node", tracing::field::display(&registration.identity.name));
     let clock = NodeClock::new(wall_ms, hub.cluster().now());
     registration.allocs.iter_mut().for_each(|(_, status, _)| clock.convert_status(status));
     if let Some(certified) = &certified {
