@@ -4,6 +4,7 @@ use client::discovery::{self, registrator};
 use client::enrollment::JoinTokenSource;
 use network::control::IngressAddresses;
 use proto::error::Error;
+use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -51,7 +52,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     // Reject a selector that matches nothing before the executor starts.
     config::networks::resolve(&config.networks.value)?;
     if args.standalone {
-        return run_standalone(&config, registries, global);
+        return run_standalone(args, &config, registries, global);
     }
     if config.registrator.value.containers && registries.is_empty() {
         return Err(no_registry_error().into());
@@ -91,7 +92,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         };
         let mut agent = daemon::agent::start(options).await?;
         info!("node {} started, servers {server_list}, data in {}", config.name.value, data_dir.display());
-        let on_hangup = || reload(args, global, &mut config, &agent.settings, &levels);
+        let on_hangup = || reload(args, global, &mut config, Some(&agent.settings), &levels);
         let ended = agent.running.until_signal(&mut signals, on_hangup).await;
         let stopped = tokio::select! {
             stopped = agent.running.stop() => stopped,
@@ -135,6 +136,7 @@ fn no_registry_error() -> Error {
 
 /// Registers containers until the process receives a termination signal.
 fn run_standalone(
+    args: &Args,
     config: &Config,
     registries: Vec<discovery::Config>,
     global: &Global,
@@ -144,9 +146,9 @@ fn run_standalone(
     }
     let data_dir = &config.data_dir.value;
     daemon::check_data_dir(data_dir)?;
-    logging::init(&config.log_level.value, config.log_json.value, global)?;
+    let levels = logging::init(&config.log_level.value, config.log_json.value, global)?;
     runtime::single_threaded(async {
-        let mut signals = Signals::new()?;
+        let mut signals = Signals::new()?.with_reload()?;
         let address = config.advertise.value.clone().unwrap_or_else(|| "127.0.0.1".into());
         let options = config.registrator.value.resolve(&config.docker.value.socket, &address);
         let names: Vec<&str> = registries.iter().map(discovery::Config::name).collect();
@@ -154,9 +156,15 @@ fn run_standalone(
         let stop = CancellationToken::new();
         let mut registering =
             std::pin::pin!(registrator::run_standalone(options, registries, data_dir, stop.clone()));
+        let mut active = config.clone();
+        let terminated = async {
+            while signals.next_any().await == SignalKind::hangup() {
+                reload(args, global, &mut active, None, &levels);
+            }
+        };
         let ended = tokio::select! {
             ended = &mut registering => ended,
-            () = signals.next() => {
+            () = terminated => {
                 stop.cancel();
                 registering.await
             }
@@ -167,19 +175,22 @@ fn run_standalone(
 }
 
 /// Reloads the configuration file and applies the reloadable settings. Changes that need a restart are logged
-/// on every reload.
+/// on every reload. A standalone agent runs no tasks, so it has no `settings`.
 fn reload(
     args: &Args,
     global: &Global,
     active: &mut Config,
-    settings: &watch::Sender<ReloadableSettings>,
+    settings: Option<&watch::Sender<ReloadableSettings>>,
     levels: &logging::LogLevelHandle,
 ) {
     match load(&args.flags, global) {
         Ok(loaded) => {
             config::log_changes(&config::changes(&active.entries(), &loaded.entries()));
+            config::log_overridden(&loaded.overridden);
             levels.set(&loaded.log_level.value);
-            settings.send_replace(loaded.reloadable());
+            if let Some(settings) = settings {
+                settings.send_replace(loaded.reloadable());
+            }
             active.apply_reload(loaded);
         }
         Err(error) => config::log_reload_error(&error),

@@ -127,6 +127,7 @@ fn reload(args: &Args, active: &mut Config, levels: &logging::LogLevelHandle) {
     match load(&args.flags) {
         Ok(loaded) => {
             config::log_changes(&config::changes(&active.entries(), &loaded.entries()));
+            config::log_overridden(&loaded.overridden);
             levels.set(&loaded.log_level.value);
             active.log_level = loaded.log_level;
         }

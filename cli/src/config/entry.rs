@@ -10,7 +10,7 @@ use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
 
-use super::origin::{Origin, Setting};
+use super::origin::{Origin, Overridden, Setting};
 
 /// The effective value of one configuration key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +84,15 @@ pub fn log_changes(changes: &[Change]) {
         } else {
             tracing::warn!("configuration: changing {key} from {before} to {after} requires a restart");
         }
+    }
+}
+
+/// Warns about the keys in the file that a reload cannot apply.
+pub fn log_overridden(keys: &[Overridden]) {
+    for Overridden { key, in_file, by } in keys {
+        tracing::warn!(
+            "configuration: {key} in {in_file} has no effect, because {by} overrides it; restart without {by} to use the file"
+        );
     }
 }
 

@@ -3,6 +3,7 @@
 use jobspec::yaml::{Node, Reader};
 use proto::error::Error;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 
 use super::origin::Setting;
 use super::sources::Sources;
@@ -36,7 +37,17 @@ fn decode_level(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Strin
     let text = reader.text(node, key)?;
     let hint = "use error, warn, info, debug or trace, optionally per module: `info,server=debug`";
     filter(text).map_err(|error| reader.error(node.at, error.message, hint)).ok()?;
+    if let Some(word) = unknown_level(text) {
+        reader.error(node.at, format!("`{word}` is not a log level"), hint);
+        return None;
+    }
     Some(text.to_owned())
+}
+
+/// Finds a misspelled level such as `debgu`. [`EnvFilter`] would take it for a module, and disable all other lines.
+fn unknown_level(filter: &str) -> Option<&str> {
+    let mut words = filter.split(',').map(str::trim).filter(|directive| !directive.contains('='));
+    words.find(|word| word.parse::<LevelFilter>().is_err())
 }
 
 /// # Errors
@@ -49,6 +60,12 @@ pub fn filter(level: &str) -> Result<EnvFilter, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn misspelled_level_is_found() {
+        assert_eq!(unknown_level("server=debug,inof"), Some("inof"));
+        assert_eq!(unknown_level("WARN,server::api=debug"), None);
+    }
 
     #[test]
     fn help_names_the_default_level() {

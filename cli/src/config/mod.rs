@@ -24,7 +24,7 @@ pub(crate) mod testing;
 
 #[cfg(test)]
 pub use entry::render;
-pub use entry::{changes, log_changes, log_reload_error, print_entries};
+pub use entry::{changes, log_changes, log_overridden, log_reload_error, print_entries};
 pub use file::invalid_file;
 pub use flags::parse_flags;
 pub use origin::{ArgOrigins, Origin};

@@ -43,6 +43,14 @@ impl<T> Setting<T> {
     }
 }
 
+/// A key in the configuration file that has no effect, because a flag or a variable takes precedence.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Overridden {
+    pub key: String,
+    pub in_file: Origin,
+    pub by: Origin,
+}
+
 /// Records for each argument whether a flag or an environment variable set it. The structs that clap fills in
 /// contain only the values.
 #[derive(Clone, Debug, Default)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jobspec::yaml::{Decode, Entries, Reader, Reserved};
 
-use super::origin::{ArgOrigins, Origin, Setting};
+use super::origin::{ArgOrigins, Origin, Overridden, Setting};
 
 /// The command line and the file of a daemon. The key `raft.heartbeat` is in the file's section `raft`, and belongs
 /// to the argument `raft_heartbeat`. A value in the file is validated even if a flag overrides it.
@@ -14,6 +14,7 @@ pub(super) struct Sources<'a, 'r> {
     origins: &'a ArgOrigins,
     root: Option<Entries<'a>>,
     sections: BTreeMap<&'static str, Entries<'a>>,
+    overridden: Vec<Overridden>,
 }
 
 impl<'a, 'r> Sources<'a, 'r> {
@@ -23,7 +24,7 @@ impl<'a, 'r> Sources<'a, 'r> {
         root: Option<Entries<'a>>,
         origins: &'a ArgOrigins,
     ) -> Self {
-        Self { reader, path, origins, root, sections: BTreeMap::new() }
+        Self { reader, path, origins, root, sections: BTreeMap::new(), overridden: Vec::new() }
     }
 
     pub fn add_section(&mut self, name: &'static str, keys: &[&str], reserved: &[Reserved]) {
@@ -34,7 +35,7 @@ impl<'a, 'r> Sources<'a, 'r> {
 
     pub fn get<T>(&mut self, key: &str, flag: Option<T>, decode: Decode<T>, default: T) -> Setting<T> {
         let file = self.in_file(key, decode);
-        self.origins.resolve(&key.replace('.', "_"), flag, file, default)
+        self.resolve(key, flag, file, default)
     }
 
     /// Returns a setting that has no default.
@@ -45,7 +46,7 @@ impl<'a, 'r> Sources<'a, 'r> {
         decode: Decode<T>,
     ) -> Setting<Option<T>> {
         let file = self.in_file(key, decode).map(|it| Setting { value: Some(it.value), origin: it.origin });
-        self.origins.resolve(&key.replace('.', "_"), flag.clone().map(Some), file, None)
+        self.resolve(key, flag.clone().map(Some), file, None)
     }
 
     /// Returns a list or a mapping, which a repeatable flag replaces as a whole.
@@ -69,6 +70,22 @@ impl<'a, 'r> Sources<'a, 'r> {
         let file = self.in_file(key, decode);
         let given = apply_flag(file.as_ref().map(|file| file.value.clone()).unwrap_or_default());
         self.origins.resolve(&format!("{key}_{field}"), given, file, T::default())
+    }
+
+    /// Returns the overridden keys among those that were read so far.
+    pub fn overridden(&self) -> Vec<Overridden> {
+        self.overridden.clone()
+    }
+
+    fn resolve<T>(&mut self, key: &str, flag: Option<T>, file: Option<Setting<T>>, default: T) -> Setting<T> {
+        let in_file = file.as_ref().map(|setting| setting.origin.clone());
+        let setting = self.origins.resolve(&key.replace('.', "_"), flag, file, default);
+        if let Some(in_file) = in_file
+            && in_file != setting.origin
+        {
+            self.overridden.push(Overridden { key: key.to_owned(), in_file, by: setting.origin.clone() });
+        }
+        setting
     }
 
     fn in_file<T>(&mut self, key: &str, decode: Decode<T>) -> Option<Setting<T>> {

@@ -8,7 +8,7 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::filter::{Directive, filter_fn};
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormattedFields};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -46,12 +46,20 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
+/// Returns the filter for a log level. The outcome of a reload is logged at every level, because the operator has no
+/// other way to learn it.
+fn daemon_filter(level: &str) -> Result<EnvFilter, Error> {
+    let reloads = "minijob::config=info".parse::<Directive>();
+    let reloads = reloads.map_err(|cause| Error::internal(cause.to_string()))?;
+    Ok(filter(level)?.add_directive(reloads))
+}
+
 pub struct LogLevelHandle(Box<dyn Fn(EnvFilter) -> bool + Send + Sync>);
 
 impl LogLevelHandle {
     /// Sets the log level. An invalid level is ignored with a warning.
     pub fn set(&self, level: &str) {
-        let changed = filter(level).is_ok_and(&self.0);
+        let changed = daemon_filter(level).is_ok_and(&self.0);
         if !changed {
             tracing::warn!("cannot apply log level `{level}`; keeping the previous level");
         }
@@ -63,7 +71,7 @@ impl LogLevelHandle {
 /// # Errors
 /// Fails if the log level is invalid.
 pub fn init(level: &str, json: bool, global: &Global) -> Result<LogLevelHandle, Error> {
-    let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?);
+    let builder = tracing_subscriber::fmt().with_env_filter(daemon_filter(level)?);
     if json || global.json {
         // The list `spans` already includes the current span.
         let builder = builder

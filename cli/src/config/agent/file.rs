@@ -102,6 +102,8 @@ pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>, f
         log_level: logging::level(&mut from, &flags.logging),
         log_json: from.get("log_json", Some(flags.logging.log_json), values::boolean, false),
         token: Setting::default(false),
+        // This must come after all keys have been read.
+        overridden: from.overridden(),
     }
 }
 

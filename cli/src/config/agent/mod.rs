@@ -16,7 +16,7 @@ use proto::model::{Grant, Namespaces};
 use super::grants;
 use super::logging;
 use super::networks::{self, Networks};
-use super::origin::{ArgOrigins, Setting};
+use super::origin::{ArgOrigins, Overridden, Setting};
 use super::registrator::RegistratorConfig;
 use super::registries::{self, Registries};
 use super::values::{self, ResourceAmounts};
@@ -175,6 +175,8 @@ pub struct Config {
     /// Whether a flag or variable provided a token. The token itself is not stored here, so it cannot be
     /// printed.
     pub token: Setting<bool>,
+    /// The keys in the file that a flag or a variable overrides.
+    pub overridden: Vec<Overridden>,
 }
 
 /// Reads agent.yml and overrides its values with environment variables and flags.

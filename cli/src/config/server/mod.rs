@@ -13,7 +13,7 @@ use server_core::state::backup::schedule::Schedule;
 
 use super::entry::{self, Entry};
 use super::logging;
-use super::origin::{ArgOrigins, Setting};
+use super::origin::{ArgOrigins, Overridden, Setting};
 use super::sources::Sources;
 use super::values::{self, DurationRange};
 use crate::address::{self, Address};
@@ -145,6 +145,8 @@ pub struct Config {
     pub snapshots_keep: Setting<u32>,
     pub log_level: Setting<String>,
     pub log_json: Setting<bool>,
+    /// The keys in the file that a flag or a variable overrides.
+    pub overridden: Vec<Overridden>,
 }
 
 /// Reads server.yml and overrides its values with environment variables and flags.
@@ -215,6 +217,8 @@ fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>, flags: &Flag
         snapshots_keep: from.get("snapshots.keep", flags.snapshots_keep, keep, DEFAULT_SNAPSHOTS_KEEP),
         log_level: logging::level(&mut from, &flags.logging),
         log_json: from.get("log_json", Some(flags.logging.log_json), values::boolean, false),
+        // This must come after all keys have been read.
+        overridden: from.overridden(),
     }
 }
 
