@@ -55,7 +55,7 @@ fn agent_reloads_its_config_without_affecting_tasks() {
     );
     assert_eq!(after["capacity"]["cpu_millis"], 7500, "{after}");
     assert_eq!(after["capacity"]["memory_bytes"], 3_u64 << 30, "{after}");
-    // The `--name` flag overrides the file, so no change of the name is logged.
+    // The `--name` flag overrides the file, so the name is not logged as needing a restart.
     wait_for_log(&cluster, "changing http from not set to 127.0.0.1:1 requires a restart");
     wait_for_log(&cluster, "meta is now {rack: r2}, was {rack: r1}");
 
