@@ -196,6 +196,7 @@ fn describe(world: &World, decision: &Decision, after: &World) -> Vec<String> {
         RolloutStep::HandOver(id) => format!("hand {} over to its replacement", name(*id)),
         RolloutStep::TimeOut(id) => format!("{} has timed out", name(*id)),
         RolloutStep::CrashLoop(alloc) => format!("fail the crash loop of {alloc}"),
+        RolloutStep::FailStart(alloc) => format!("{alloc} has failed to start"),
         RolloutStep::GiveUpRun(run) => format!("give up run {run} of {}", step.job),
         RolloutStep::Move(node, _) => format!("move {} to {node}", step.job),
         RolloutStep::CompleteMove(id) => format!("{} has moved", name(*id)),

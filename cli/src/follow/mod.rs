@@ -6,7 +6,6 @@ mod deployment;
 mod outcome;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use proto::ids::{AllocId, JobVersion, Revision};
 use proto::model::{AllocState, CheckResult, DeploymentStatus, TaskExit};
@@ -49,18 +48,6 @@ pub struct Follower {
     follows_deployment: bool,
     /// Whether the goal's deployment failed earlier, so that the health of its fallback decides the outcome.
     runs_fallback: bool,
-    /// When each started allocation with `on_crash: restart` must be healthy, if no deployment has a deadline for
-    /// it. These are times of the local clock.
-    deadlines: BTreeMap<AllocId, Timestamp>,
-    /// When each of those allocations misses its `crash_deadline`, while it is in a crash loop.
-    crash_deadlines: BTreeMap<AllocId, CrashDeadline>,
-}
-
-/// One deadline on two clocks, which need not agree.
-#[derive(Clone, Copy, Debug)]
-struct CrashDeadline {
-    cluster: Timestamp,
-    local: Timestamp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,7 +106,10 @@ impl Follower {
             true => deployment::evaluate(&self.goal, &status),
             false => outcome::evaluate(&self.goal, &self.preexisting, self.last.is_none(), &status),
         };
-        let outcome = match self.consider_other_groups(evaluated, &status, now) {
+        let outcome = match self.consider_other_groups(evaluated, &status) {
+            FollowState::InProgress if self.sees_ungated_deployment_end(&status) => {
+                FollowState::Finished(Outcome::Halted(Box::new(status.deployment.clone())))
+            }
             FollowState::Unconfirmed(outcome) if self.failure_unconfirmed => FollowState::Finished(outcome),
             other => other,
         };
@@ -148,18 +138,12 @@ impl Follower {
 
     /// Adds what neither the deployment nor the job's health decides: the groups outside the deployment must not
     /// fail permanently or miss their deadline, and the steps must complete.
-    fn consider_other_groups(
-        &mut self,
-        state: FollowState,
-        status: &JobStatus,
-        now: Timestamp,
-    ) -> FollowState {
+    fn consider_other_groups(&self, state: FollowState, status: &JobStatus) -> FollowState {
         let is_open = matches!(state, FollowState::InProgress | FollowState::Finished(Outcome::Healthy));
         if !is_open || status.summary.version != self.goal.version || status.summary.kind.is_batch() {
-            self.deadlines.clear();
-            self.crash_deadlines.clear();
             return state;
         }
+
         let has_failed = |alloc: &&AllocView| {
             let is_final = status.groups.get(&alloc.group).is_some_and(|group| group.failed > 0);
             is_final && alloc.state == AllocState::Failed && !self.preexisting.contains(&alloc.id)
@@ -167,27 +151,12 @@ impl Follower {
         if let Some(alloc) = status.allocs.iter().filter(has_failed).max_by_key(|alloc| alloc.ended_at) {
             return FollowState::Finished(Outcome::Failed(Box::new(alloc_failure(alloc))));
         }
-        let is_timed = |alloc: &&AllocView| {
-            let is_deployed = is_deploying(status) && status.deployment.groups.contains_key(&alloc.group);
-            !is_deployed
-                && alloc.state == AllocState::Running
-                && alloc.desired == DesiredState::Run
-                && !alloc.lost
-        };
-        let known = std::mem::take(&mut self.deadlines);
-        let known_crashes = std::mem::take(&mut self.crash_deadlines);
-        for alloc in status.allocs.iter().filter(is_timed) {
-            let Some(group) = status.groups.get(&alloc.group) else { continue };
-            let Some(tolerance) = group.crash_tolerance_ms.map(Duration::from_millis) else { continue };
-            let deadline = known.get(&alloc.id).copied().unwrap_or(now.plus(tolerance));
-            let crash_deadline = crash_deadline(alloc, known_crashes.get(&alloc.id).copied(), now);
-            let is_due = deadline <= now || crash_deadline.is_some_and(|it| it.local <= now);
-            if let Some(failure) = outcome::overdue(alloc, group.step).filter(|_| is_due) {
-                return FollowState::Finished(Outcome::Failed(Box::new(failure)));
-            }
-            self.deadlines.insert(alloc.id, deadline);
-            self.crash_deadlines.extend(crash_deadline.map(|it| (alloc.id, it)));
+
+        let is_overdue = |alloc: &&AllocView| status.failed_starts.contains(&alloc.id);
+        if let Some(alloc) = tolerated_allocs(status).find(is_overdue) {
+            return FollowState::Finished(Outcome::Failed(Box::new(outcome::start_failure(alloc))));
         }
+
         let is_unfinished = |group: &GroupStatus| group.step && group.complete + group.failed < group.desired;
         // With `--wait`, a first version that may crash must also last for `min_healthy_time`.
         let is_waiting =
@@ -195,6 +164,18 @@ impl Follower {
         let is_observed = |it: &GroupStatus| is_waiting && it.desired > 0 && it.crash_tolerance_ms.is_some();
         let is_open = status.groups.values().any(|group| is_unfinished(group) || is_observed(group));
         if is_open { FollowState::InProgress } else { state }
+    }
+
+    /// Returns whether a deployment without a health gate has failed or was paused since the last status. An outcome from
+    /// before the first status may predate the command, which can have removed its cause.
+    fn sees_ungated_deployment_end(&self, status: &JobStatus) -> bool {
+        let Some(last) = &self.last else { return false };
+        let deployment = &status.deployment;
+
+        !deployment.health_gated
+            && deployment.version == self.goal.version
+            && last.deployment.status == DeploymentStatus::Running
+            && matches!(deployment.status, DeploymentStatus::Failed | DeploymentStatus::Paused)
     }
 
     /// Returns the allocations whose changes are not reported: preexisting terminal ones, those whose failure
@@ -215,18 +196,18 @@ impl Follower {
         self.preexisting.iter().copied().chain(ignored).collect()
     }
 
-    /// Returns whether a health-gated deployment is running. The servers end it at its own deadlines.
+    /// Returns whether the servers will end the wait at one of their own deadlines.
     #[must_use]
     pub fn has_server_deadline(&self) -> bool {
-        self.follows_deployment && self.last.as_ref().is_some_and(is_deploying)
-    }
+        let Some(status) = &self.last else { return false };
+        if self.follows_deployment {
+            return is_deploying(status);
+        }
 
-    /// Returns the next `healthy_deadline` or `crash_deadline` that the follower watches itself. It needs a status at
-    /// that time.
-    #[must_use]
-    pub fn next_deadline(&self, now: Timestamp) -> Option<Timestamp> {
-        let crash_deadlines = self.crash_deadlines.values().map(|it| it.local);
-        self.deadlines.values().copied().chain(crash_deadlines).filter(|at| *at > now).min()
+        let is_starting = |alloc: &AllocView| is_active(alloc) && !alloc.healthy;
+        status.deployment.status == DeploymentStatus::Running
+            && status.summary.health != Health::Unknown
+            && status.allocs.iter().any(is_starting)
     }
 
     /// Returns a line for each group that had no healthy allocation for a time during the followed deployment.
@@ -251,14 +232,17 @@ impl Follower {
     }
 }
 
-/// Converts the `crash_deadline` of an allocation to the local clock, unless it is already `known`. The servers report it
-/// right after a crash, so the time of the last exit stands for the cluster's current time.
-fn crash_deadline(alloc: &AllocView, known: Option<CrashDeadline>, now: Timestamp) -> Option<CrashDeadline> {
-    let cluster = alloc.crash_deadline_at?;
-    let crashed_at = alloc.tasks.iter().filter_map(|task| Some(task.last_exit.as_ref()?.at)).max()?;
-    let local = now.plus(cluster.since(crashed_at));
-    let earlier = known.filter(|it| it.cluster == cluster && it.local < local);
-    Some(earlier.unwrap_or(CrashDeadline { cluster, local }))
+fn is_active(alloc: &AllocView) -> bool {
+    !alloc.state.is_terminal() && alloc.desired == DesiredState::Run && !alloc.lost
+}
+
+/// Returns the allocations with `on_crash: restart` that no health-gated deployment watches.
+fn tolerated_allocs(status: &JobStatus) -> impl Iterator<Item = &AllocView> {
+    status.allocs.iter().filter(|alloc| {
+        let is_deployed = is_deploying(status) && status.deployment.groups.contains_key(&alloc.group);
+        let is_tolerant = status.groups.get(&alloc.group).is_some_and(|group| group.crash_tolerance_ms.is_some());
+        is_tolerant && !is_deployed && is_active(alloc)
+    })
 }
 
 fn is_deploying(status: &JobStatus) -> bool {
@@ -335,12 +319,12 @@ fn failing_check(task: &TaskView) -> Option<&CheckResult> {
     task.health.as_ref().filter(|it| !it.is_passing() && !it.message.is_empty())
 }
 
-/// Returns whether any task is starting. Startup progress does not change the job's revision, so it must be
-/// polled.
+/// Returns whether the status can change without a new revision, as when an image is pulled or a deadline passes.
 #[must_use]
-pub fn is_starting(status: &JobStatus) -> bool {
+pub fn needs_polling(status: &JobStatus) -> bool {
     let live = status.allocs.iter().filter(|alloc| !alloc.state.is_terminal());
-    live.flat_map(|alloc| &alloc.tasks).any(|task| task.phase == TaskPhaseView::Starting)
+    let is_starting = live.flat_map(|alloc| &alloc.tasks).any(|task| task.phase == TaskPhaseView::Starting);
+    is_starting || tolerated_allocs(status).any(|alloc| !alloc.healthy)
 }
 
 /// Formats the attempt number as `2 of 4`, or as `2` if attempts are unlimited.

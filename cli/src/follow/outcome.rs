@@ -1,4 +1,4 @@
-//! Decides whether a followed job has reached an outcome.
+//! Reads the outcome of a submission from the job's health and from the failures that the servers report.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,6 @@ use proto::time::Timestamp;
 use proto::view::{AllocView, DeploymentView, DesiredState, Health, JobStatus, TaskPhaseView, TaskView};
 
 use super::{Goal, failed_exit, format_attempt, is_slot_restarted};
-
-/// Number of starts after which a task with unlimited restarts counts as a crash loop. Equal to the limit of
-/// the default restart policy.
-const CRASH_LOOP_STARTS: u32 = 4;
 
 /// Whether a followed job has reached an outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,8 +87,9 @@ pub(super) fn evaluate(
     let failed = status.allocs.iter().filter(|alloc| alloc.state == AllocState::Failed);
     let newest =
         failed.clone().filter(|alloc| !preexisting.contains(&alloc.id)).max_by_key(|alloc| alloc.ended_at);
-    if let Some((alloc, task)) = find_failed_start(goal, status) {
-        return FollowState::Finished(Outcome::Failed(Box::new(crash_loop_failure(alloc, task))));
+    let failed_start = status.allocs.iter().find(|alloc| status.failed_starts.contains(&alloc.id));
+    if let Some(alloc) = failed_start.filter(|_| wait_for_completion || newest.is_none()) {
+        return FollowState::Finished(Outcome::Failed(Box::new(start_failure(alloc))));
     }
     if wait_for_completion {
         // If the submission changed nothing, an earlier failure is the result being waited for.
@@ -101,9 +98,6 @@ pub(super) fn evaluate(
     }
     if let Some(alloc) = newest {
         return FollowState::Finished(Outcome::Failed(Box::new(alloc_failure(alloc))));
-    }
-    if let Some((alloc, task)) = find_crash_loop(status) {
-        return FollowState::Finished(Outcome::Failed(Box::new(crash_loop_failure(alloc, task))));
     }
     // If an unchanged job is already failing, report that now instead of waiting for it to recover.
     let is_started_again = |alloc: &AllocView| {
@@ -144,44 +138,19 @@ fn evaluate_batch(status: &JobStatus, newest: Option<&AllocView>) -> FollowState
     FollowState::Unconfirmed(Outcome::Failed(Box::new(alloc_failure(alloc))))
 }
 
-/// Returns the tasks that wait for a restart.
-fn in_backoff(status: &JobStatus) -> impl Iterator<Item = (&AllocView, &TaskView)> {
-    let live =
-        status.allocs.iter().filter(|alloc| !alloc.state.is_terminal() && alloc.desired == DesiredState::Run);
-    let tasks = live.flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
-    tasks.filter(|(_, task)| task.phase == TaskPhaseView::Backoff)
-}
-
-/// Finds a task of the submitted version that could not start through a fault of the job, such as a mistyped
-/// program. The agent keeps retrying, but the user should not have to wait for that.
-fn find_failed_start<'s>(goal: &Goal, status: &'s JobStatus) -> Option<(&'s AllocView, &'s TaskView)> {
-    let is_job_fault = |end: &TaskExit| matches!(end.reason, ExitReason::StartFailed { job_fault: true, .. });
-    in_backoff(status).find(|(alloc, task)| {
-        alloc.version == goal.version && task.last_exit.as_ref().is_some_and(is_job_fault)
-    })
-}
-
-/// Finds a task in backoff that has reached its attempt limit, or `CRASH_LOOP_STARTS` if attempts are
-/// unlimited. A group with `on_crash: restart` has a deadline instead.
-fn find_crash_loop(status: &JobStatus) -> Option<(&AllocView, &TaskView)> {
-    let exhausted = |task: &TaskView| match task.max_attempts {
-        Some(all) => task.restart_attempt >= all,
-        None => task.attempt >= CRASH_LOOP_STARTS,
-    };
-    let is_strict = |group: &str| status.groups.get(group).is_none_or(|it| it.crash_tolerance_ms.is_none());
-    in_backoff(status).find(|(alloc, task)| exhausted(task) && is_strict(&alloc.group))
-}
-
-/// Explains why an allocation has missed its deadline, or returns `None` if it is healthy. A step only has to
-/// stop crashing.
-pub(super) fn overdue(alloc: &AllocView, is_step: bool) -> Option<AllocFailure> {
-    if let Some(task) = alloc.tasks.iter().find(|task| task.phase == TaskPhaseView::Backoff) {
-        return Some(crash_loop_failure(alloc, task));
+/// Explains why an allocation is in [`JobStatus::failed_starts`].
+pub(super) fn start_failure(alloc: &AllocView) -> AllocFailure {
+    let waiting = alloc.tasks.iter().filter(|task| task.phase == TaskPhaseView::Backoff);
+    if let Some(task) = waiting.max_by_key(|task| task.attempt) {
+        return crash_loop_failure(alloc, task);
     }
+
     let mut checks = alloc.tasks.iter().filter_map(|task| task.health.as_ref());
-    let check = checks.find(|check| !check.is_passing() && !is_step)?;
-    let message = format!("not healthy within `healthy_deadline`: {}", check.message);
-    Some(AllocFailure { message, reason: None, ..alloc_failure(alloc) })
+    let message = match checks.find(|check| !check.is_passing()) {
+        Some(check) => format!("not healthy within `healthy_deadline`: {}", check.message),
+        None => "its tasks did not start in time".to_owned(),
+    };
+    AllocFailure { message, reason: None, ..alloc_failure(alloc) }
 }
 
 fn crash_loop_failure(alloc: &AllocView, task: &TaskView) -> AllocFailure {

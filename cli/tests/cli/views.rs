@@ -66,6 +66,7 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
         allocs,
         recent_runs: Vec::new(),
         unknown_allocs: Vec::new(),
+        failed_starts: Vec::new(),
     }
 }
 
@@ -103,7 +104,6 @@ pub fn alloc(job: &str, index: u32, state: AllocState) -> AllocView {
         role: AllocRole::Occupant,
         canary: false,
         held: false,
-        crash_deadline_at: None,
         node: NodeId(1),
         node_name: "n1".into(),
         desired: DesiredState::Run,

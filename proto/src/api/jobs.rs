@@ -251,6 +251,8 @@ operations! {
             namespace: String,
             /// The job version. Defaults to the current version.
             version: Option<JobVersion>,
+            /// Waits up to this long, at most 1h, until the deployment has an outcome or awaits a promotion.
+            wait: Option<DurationParam>,
         }
     }
 

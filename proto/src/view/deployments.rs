@@ -24,8 +24,8 @@ pub struct DeploymentView {
     /// One line about the state, such as `deploying v15: 1 of 3 updated` or `v15 failed and was rolled back to
     /// v14`. It does not include the cause of a failure.
     pub message: String,
-    /// Whether the deployment replaces allocations of a working service and can therefore fail. False for a
-    /// first deployment, a batch job, and a version that replaces nothing.
+    /// Whether the deployment replaces allocations of a working service, so that a failure ends its rollout. False
+    /// for a first deployment, a batch job, and a version that replaces nothing.
     pub health_gated: bool,
     pub started_at: Timestamp,
     pub ended_at: Option<Timestamp>,

@@ -125,6 +125,10 @@ pub struct JobStatus {
     /// The job's allocations that run on a connected node, but that the servers do not know, as after a restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unknown_allocs: Vec<AllocId>,
+    /// The allocations that count as failed although their tasks are still retried: they cannot start, are in a crash
+    /// loop, or have missed a deadline.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_starts: Vec<AllocId>,
     /// Explains which groups do not fail over because of anonymous volumes.
     pub volume_note: Option<String>,
     /// The job's UID and GID on nodes whose agent runs as root. Absent if no task of the job uses it.
@@ -189,6 +193,12 @@ pub struct Waiting {
     pub advice: String,
 }
 
+/// Returns whether the message of a [`Waiting`] names only other groups of the same job.
+#[must_use]
+pub fn is_wait_for_own_group(message: &str) -> bool {
+    message.split("; ").all(|part| part.starts_with("waiting for group `") && !part.contains(" of job `"))
+}
+
 impl Waiting {
     /// Joins the message and the advice into one sentence.
     #[must_use]
@@ -203,8 +213,7 @@ impl Waiting {
     /// Returns whether the allocations wait only for other groups of their job, which is part of a normal start.
     #[must_use]
     pub fn is_for_own_group(&self) -> bool {
-        let mut parts = self.message.split("; ");
-        parts.all(|part| part.starts_with("waiting for group `") && !part.contains(" of job `"))
+        is_wait_for_own_group(&self.message)
     }
 
     #[must_use]
@@ -253,9 +262,6 @@ pub struct AllocView {
     pub created_at: Timestamp,
     /// When the allocation became terminal.
     pub ended_at: Option<Timestamp>,
-    /// When the allocation misses `update.crash_deadline`. Present only while a task that has crashed repeatedly
-    /// waits for its restart, and the group's dependencies are healthy.
-    pub crash_deadline_at: Option<Timestamp>,
     /// The CPU and memory that the allocation reserves on its node.
     #[serde(default)]
     pub reserved: Resources,

@@ -88,7 +88,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             }
             DeploymentCommand::Status { job, version } => {
                 let JobKey { namespace, name } = global.key(job);
-                let request = GetDeployment { name, namespace, version: version.map(JobVersion) };
+                let request = GetDeployment { name, namespace, version: version.map(JobVersion), wait: None };
                 let found = servers.fetch(&request).await?;
                 return found.print(global, |out, view| show::status(out, view, now()));
             }

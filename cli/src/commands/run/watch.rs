@@ -14,15 +14,15 @@ use super::submitted::Submitted;
 use crate::api_client::read::{self, Document};
 use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers, is_transient, pause_for_outage};
 use crate::exit::Failure;
-use crate::follow::{FollowState, Follower, Goal, is_starting, live_lines};
+use crate::follow::{FollowState, Follower, Goal, live_lines, needs_polling};
 use crate::output::{Progress, REDRAW_INTERVAL, Stderr, Tone};
 
 /// Default time for which `run` follows a job.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(300);
 /// A failure counts as final if no replacement has appeared after this time. A scheduling round is shorter.
 const CONFIRM_DELAY: Duration = Duration::from_millis(500);
-/// Time between polls for image pull progress, which does not wake blocking reads.
-const PULL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between polls for the progress of image pulls and for deadlines, which do not wake blocking reads.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two reads of a job, because any change in the cluster wakes a blocking read.
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum number of jobs followed at once. Each holds one blocking read.
@@ -175,13 +175,8 @@ impl Watch<'_, '_> {
 
     /// Returns when to read the status again even if no change wakes the blocking read.
     fn next_poll(&self) -> Option<BootTime> {
-        if let Some(status) = self.follower.last()
-            && is_starting(status)
-        {
-            return Some(boottime().plus(PULL_POLL_INTERVAL));
-        }
-        let delay = self.follower.next_deadline(now())?.since(now());
-        Some(boottime().plus(delay))
+        let status = self.follower.last()?;
+        needs_polling(status).then(|| boottime().plus(POLL_INTERVAL))
     }
 
     fn classify(&self, response: Result<Document<JobStatus>, Error>) -> Result<WaitResult, Error> {
@@ -217,10 +212,6 @@ impl Watch<'_, '_> {
         if self.follower.has_server_deadline() {
             self.deadline = self.timeout.deadline();
         }
-        if let Some(at) = self.follower.next_deadline(now()) {
-            let extended = boottime().plus(at.since(now()) + FOLLOW_TIMEOUT);
-            self.deadline = self.deadline.max(Some(extended));
-        }
     }
 
     /// Returns whether the job still counts as failing, although all its allocations are healthy or complete.
@@ -254,7 +245,7 @@ pub struct FollowOptions {
 /// The maximum time to follow a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Timeout {
-    /// [`FOLLOW_TIMEOUT`], counted from the last status that showed a running health-gated deployment. Such a
+    /// [`FOLLOW_TIMEOUT`], counted from the last status that showed a running deployment. Such a
     /// deployment has its own deadlines.
     #[default]
     Default,

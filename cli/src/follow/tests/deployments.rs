@@ -217,16 +217,15 @@ fn wait_follows_a_first_version_that_may_crash_until_it_is_stable() {
 }
 
 #[test]
-fn first_version_in_a_crash_loop_fails_at_its_crash_deadline() {
-    let mut alloc = in_backoff(5, None);
-    let crashed_at = alloc.tasks[0].last_exit.as_ref().unwrap().at;
-    alloc.crash_deadline_at = Some(crashed_at.plus(Duration::from_secs(25)));
-    let mut job = job(Health::Failing, 1, vec![alloc]);
-    job.groups.values_mut().for_each(|group| group.crash_tolerance_ms = Some(900_000));
-    let (mut follower, due) = (Follower::new(goal()), NOW.plus(Duration::from_secs(25)));
-    for now in [NOW, due.shifted(-1)] {
-        assert_eq!(follower.observe(job.clone(), now).outcome, FollowState::InProgress);
-        assert_eq!(follower.next_deadline(now), Some(due));
+fn first_deployment_ends_following_when_it_fails_or_is_paused() {
+    for end in [DeploymentStatus::Failed, DeploymentStatus::Paused] {
+        let running = job(Health::Waiting, 1, vec![]);
+        let mut ended = running.clone();
+        ended.deployment.status = end;
+        let mut follower = Follower::new(goal());
+
+        assert_eq!(follower.observe(ended.clone(), NOW).outcome, FollowState::InProgress, "an earlier outcome");
+        assert_eq!(follower.observe(running, NOW).outcome, FollowState::InProgress);
+        assert!(matches!(outcome(&follower.observe(ended, NOW)), Outcome::Halted(_)));
     }
-    assert!(matches!(outcome(&follower.observe(job, due)), Outcome::Failed(_)));
 }

@@ -62,6 +62,7 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
         groups: BTreeMap::from([("web".to_owned(), group)]),
         allocs,
         unknown_allocs: Vec::new(),
+        failed_starts: Vec::new(),
     }
 }
 
@@ -107,7 +108,6 @@ fn alloc(index: u32, state: AllocState) -> AllocView {
         healthy: false,
         lost: false,
         draining: false,
-        crash_deadline_at: None,
         created_at: Timestamp(0),
         ended_at: state.is_terminal().then_some(Timestamp(5)),
         ports: BTreeMap::new(),
@@ -156,18 +156,21 @@ fn in_backoff(restart_attempt: u32, max_attempts: Option<u32>) -> AllocView {
     AllocView { tasks: vec![dead], ..alloc(0, AllocState::Running) }
 }
 
+/// Marks the job's first allocation as a failed start, as the servers would.
+fn with_failed_start(mut status: JobStatus) -> JobStatus {
+    status.failed_starts = vec![status.allocs[0].id];
+    status
+}
+
 #[test]
-fn failed_start_ends_the_wait_at_once_only_if_the_job_is_at_fault() {
-    for (job_fault, kind) in [(true, JobType::Service), (true, JobType::Batch), (false, JobType::Service)] {
-        let mut alloc = in_backoff(2, Some(4));
-        let reason =
-            ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "typo".into(), job_fault };
-        alloc.tasks[0].last_exit = Some(exit_at(reason, 100));
-        let mut status = job(Health::Failing, 1, vec![alloc]);
+fn failed_start_ends_the_wait_only_if_the_servers_report_it() {
+    for kind in [JobType::Service, JobType::Batch] {
+        let mut status = job(Health::Failing, 1, vec![in_backoff(4, Some(4))]);
         status.summary.kind = kind;
-        let outcome =
-            Follower::new(Goal { wait_for_completion: true, ..goal() }).observe(status, NOW).outcome;
-        assert_eq!(matches!(outcome, FollowState::Finished(Outcome::Failed(_))), job_fault, "{outcome:?}");
+        let mut follower = Follower::new(Goal { wait_for_completion: true, ..goal() });
+
+        assert_eq!(follower.observe(status.clone(), NOW).outcome, FollowState::InProgress);
+        assert!(matches!(outcome(&follower.observe(with_failed_start(status), NOW)), Outcome::Failed(_)));
     }
 }
 
@@ -267,7 +270,7 @@ fn failed_allocation_reports_reason_and_reschedule_time() {
 #[test]
 fn exhausted_attempts_fail_even_if_allocation_keeps_running() {
     let mut follower = Follower::new(goal());
-    let update = follower.observe(job(Health::Failing, 1, vec![in_backoff(4, Some(4))]), NOW);
+    let update = follower.observe(with_failed_start(job(Health::Failing, 1, vec![in_backoff(4, Some(4))])), NOW);
     let Outcome::Failed(failure) = outcome(&update) else { panic!("{update:?}") };
     assert_eq!(
         (failure.message.as_str(), failure.failed_attempts),
@@ -284,7 +287,7 @@ fn service_that_exits_with_zero_is_a_failure() {
         AllocView { tasks: tasks.collect(), ..alloc }
     };
     for (alloc, attempts) in [(exit(failed(0)), " (attempt 4 of 4)"), (exit(in_backoff(4, Some(4))), "")] {
-        let update = Follower::new(goal()).observe(job(Health::Failing, 1, vec![alloc]), NOW);
+        let update = Follower::new(goal()).observe(with_failed_start(job(Health::Failing, 1, vec![alloc])), NOW);
         let Outcome::Failed(failure) = outcome(&update) else { panic!("{update:?}") };
         let reason = format!("exit code 0, but a service is expected to keep running{attempts}");
         assert_eq!((&failure.message, &failure.reason), (&reason, &Some(ExitReason::Exit(0))));
@@ -325,7 +328,7 @@ fn crash_loop_with_unlimited_attempts_is_a_failure() {
     let mut follower = Follower::new(goal());
     let update = follower.observe(job(Health::Failing, 1, vec![in_backoff(3, None)]), NOW);
     assert_eq!(update.outcome, FollowState::InProgress);
-    let update = follower.observe(job(Health::Failing, 1, vec![in_backoff(4, None)]), NOW);
+    let update = follower.observe(with_failed_start(job(Health::Failing, 1, vec![in_backoff(4, None)])), NOW);
     let Outcome::Failed(failure) = outcome(&update) else { panic!("{update:?}") };
     assert_eq!((failure.message.as_str(), failure.failed_attempts), ("exit code 7", Some(4)));
 }

@@ -85,7 +85,13 @@ fn failed_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Optio
 }
 
 fn blocked_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Option<Alert> {
-    let (key, current) = (&record.key, Some(record.current()).filter(|it| it.deployment.is_blocked())?);
+    let key = &record.key;
+    let current = record.current();
+    // Without a health gate, the job's own alert reports the missing allocations.
+    if !current.deployment.is_blocked() || !current.deployment.is_gated() {
+        return None;
+    }
+
     let view = deployment_view(state, record, current, now);
     let subject = AlertSubject::BlockedDeployment(JobKey::clone(key));
     let summary = format!("{key}: {}", view.message);

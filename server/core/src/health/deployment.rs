@@ -77,7 +77,7 @@ fn group_view(
         _ => progress.healthy_at_start.max(progress.updated),
     };
     let (updated, healthy_canaries) = match deployment.status() {
-        status if status.is_active() => state.updated_counts(record, name, now),
+        status if status.is_active() || (is_current && deployment.is_retrying()) => state.updated_counts(record, name, now),
         DeploymentStatus::Successful if !deployment.is_gated() => (desired, 0),
         _ => (progress.updated, 0),
     };
@@ -165,6 +165,10 @@ fn message(view: &DeploymentView, next: Option<DeploymentStatus>) -> String {
             format!("v{version} is stable; it rolled back v{failed}")
         }
         (DeploymentStatus::Successful, None) => format!("v{version} is stable"),
+        (DeploymentStatus::Failed, None) if !view.health_gated => format!("v{version} failed to start"),
+        (DeploymentStatus::Failed, Some(failed)) if !view.health_gated => {
+            format!("the rollback of v{failed} failed to start")
+        }
         (DeploymentStatus::Failed, Some(failed)) => format!("the rollback of v{failed} failed and is halted"),
         (DeploymentStatus::Failed, None) => format!("v{version} failed and is halted"),
         (DeploymentStatus::RolledBack, _) => {
@@ -227,6 +231,7 @@ fn notes(state: &State, record: &JobRecord, version: &VersionRecord, view: &Depl
             Some(format!("The deployment is paused, and continues by itself when the missing copy is back. To continue without it, run {resume}."))
         }
         Phase::Blocked(_) => Some("The deployment is paused, and continues by itself when a node can take the copy.".to_owned()),
+        Phase::Retrying(_) => Some("The version becomes stable if its tasks recover. Otherwise, submit a corrected job file.".to_owned()),
         Phase::Halted(_) => Some(format!("{correct}.")),
         Phase::Recovering(_) => Some(format!("Fix the cause, then run `minijob restart {key}`.")),
         _ if view.awaiting_promotion => Some(format!(

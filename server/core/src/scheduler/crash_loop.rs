@@ -15,7 +15,7 @@ use crate::state::{Alloc, JobRecord, State, crash_deadline};
 /// Returns `None` unless a task waits for its restart after an attempt that began within that time. A single crash is
 /// therefore no crash loop, and an attempt that is still running may yet succeed.
 #[must_use]
-pub fn crash_deadline_at(state: &State, alloc: &Alloc) -> Option<Timestamp> {
+pub(super) fn crash_deadline_at(state: &State, alloc: &Alloc) -> Option<Timestamp> {
     let first_crash_at = alloc.first_crash_at.filter(|_| alloc.is_active())?;
     let record = state.jobs.get(&alloc.job)?;
     let current = record.current();

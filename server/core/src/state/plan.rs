@@ -132,6 +132,8 @@ pub enum RolloutStep {
     TimeOut(AllocId),
     /// This allocation has missed its `crash_deadline`.
     CrashLoop(AllocId),
+    /// This allocation fails a deployment that is not health-gated.
+    FailStart(AllocId),
     Promote,
     Block(super::Blocked),
     Unblock,

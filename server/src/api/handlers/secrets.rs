@@ -90,7 +90,7 @@ fn describe_write(state: &State, id: SecretId, version: u64, written: &WriteResu
     let (mut deployments, mut skipped) = (BTreeMap::new(), BTreeMap::new());
     for (record, _) in state.secret_users(&id) {
         let (job, current) = (record.key.name.clone(), record.current());
-        let is_deploying = current.deployment.status().is_active()
+        let is_deploying = (current.deployment.status().is_active() || current.deployment.is_retrying())
             && !current.deployment.is_paused()
             && service_pins(&current.job).get(id.name.as_str()).is_none_or(|pin| *pin >= version);
         match record.versions.iter().find(|it| it.revision == revision) {

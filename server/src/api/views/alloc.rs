@@ -6,7 +6,6 @@ use proto::model::{AllocState, Desired, Protocol, TaskExit, TaskPhase, TaskStatu
 use proto::view::{AllocRole, AllocView, DesiredState, TaskPhaseView, TaskView};
 use server_core::format::approx_duration;
 use server_core::health::{RescheduleInfo, after_failure};
-use server_core::scheduler::crash_deadline_at;
 use server_core::state::{Alloc, Role, State};
 
 use super::prometheus::bracketed;
@@ -50,7 +49,6 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&Resched
         draining: alloc.is_active() && state.nodes.is_draining(alloc.node),
         created_at: alloc.created_at,
         ended_at: alloc.ended_at,
-        crash_deadline_at: crash_deadline_at(state, alloc),
         reserved: alloc.resources,
         ports: alloc.ports.iter().cloned().collect(),
         addresses: addresses(state, alloc).unwrap_or_default(),

@@ -43,10 +43,10 @@ pub(super) fn rolled_back(state: &State, record: &JobRecord, now: Timestamp) -> 
 
 /// Returns the current deployment if it has failed, or else the one that it rolls back.
 pub(super) fn latest_failure(state: &State, record: &JobRecord, now: Timestamp) -> Option<DeploymentView> {
-    match record.current().deployment.failure() {
-        Some(_) => Some(deployment_view(state, record, record.current(), now)),
-        None => rolled_back(state, record, now),
+    if record.current().deployment.has_failed() {
+        return Some(deployment_view(state, record, record.current(), now));
     }
+    rolled_back(state, record, now)
 }
 
 /// Describes a deployment in one line that includes the cause of its failure.

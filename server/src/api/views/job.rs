@@ -15,7 +15,7 @@ use server_core::controllers::mass_loss::pause_warning;
 use server_core::health::{
     GroupCounts, JobHealth, RescheduleInfo, deployment_view, group_counts, job_health, unrecovered, waiting,
 };
-use server_core::scheduler::{advice, desired_slots, shared_node_warnings};
+use server_core::scheduler::{advice, desired_slots, failed_starts, shared_node_warnings};
 use server_core::state::images::all;
 use server_core::state::{Alloc, JobRecord, State, crash_tolerance, steps};
 
@@ -79,6 +79,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         colocation: server_core::format::colocation(state, record),
         warnings: conditions.chain(shared_node_warnings(state, record)).collect(),
         unknown_allocs: unknown_allocs.map(|it| it.id).collect(),
+        failed_starts: failed_starts(state, record, now),
         uid: state.job_uids.get(&record.key).filter(|_| uses_own_uid(&record.current().job)),
         volume_note: super::volume::failover_note(state, record),
         groups: counts.iter().map(shown).collect(),

@@ -3,7 +3,7 @@
 use proto::time::Timestamp;
 
 use super::GroupDiff;
-use crate::scheduler::crash_deadline_at;
+use crate::scheduler::crash_loop::crash_deadline_at;
 use crate::state::{JobRecord, RolloutStep, State};
 
 /// Fails the deployment if one of its allocations has missed the deadline, or wakes the job when that is due.

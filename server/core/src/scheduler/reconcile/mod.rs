@@ -17,6 +17,7 @@ mod rollout;
 mod runs;
 mod successors;
 mod system;
+mod ungated;
 mod volumes;
 
 use std::collections::BTreeSet;

@@ -7,8 +7,8 @@ use proto::model::{Desired, Group, StopReason};
 use proto::time::Timestamp;
 use proto::units::show_duration;
 
-use super::GroupDiff;
 use super::group::GroupView;
+use super::{GroupDiff, ungated};
 use crate::scheduler::dependencies;
 use crate::state::{Alloc, Blocked, Blocker, JobRecord, Phase, RolloutReason, RolloutStep, State};
 
@@ -143,6 +143,10 @@ fn next_step(
     if diffs.iter().all(|diff| diff.progress == Progress::Done) {
         return Some(RolloutStep::Succeed);
     }
+    if !current.deployment.is_gated() {
+        return ungated::next_step(state, record, diffs, now);
+    }
+
     let awaits_promotion = state.awaits_promotion(record, now);
     let is_busy = diffs.iter().any(|diff| matches!(diff.progress, Progress::Busy | Progress::StepRunning));
     // A handover may meet the dependency that another group waits for.

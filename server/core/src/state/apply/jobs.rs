@@ -41,6 +41,7 @@ impl State {
             Some(record) => {
                 let outcome = self.put_job(&record, job, Origin::Submit, actor, message, changes)?;
                 self.reopen_ended_slots(&key, changes);
+                self.retry_ungated(&key, changes);
                 outcome
             }
             None => self.create_job(job, actor, message, changes)?,

@@ -8,7 +8,6 @@ use proto::model::{
 };
 
 use super::plans::subject_of;
-use super::slots::is_fenced_off;
 use crate::state::events::EventDraft;
 use crate::state::{Alloc, Changes, FailedSlot, JobRecord, Replacement, Role, RolloutReason, Stage, State};
 
@@ -284,7 +283,7 @@ impl State {
 pub(super) fn is_interrupted(before: &Alloc, alloc: &Alloc) -> bool {
     match alloc.state {
         AllocState::Complete => false,
-        AllocState::Failed => is_fenced_off(alloc) && alloc.has_started(),
+        AllocState::Failed => alloc.is_fenced_off() && alloc.has_started(),
         // An agent that has lost its record reports no tasks, so the earlier state decides.
         AllocState::Stopped => {
             let is_unknown = alloc.lost || alloc.tasks.is_empty();

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use std::time::Duration;
+
 use proto::ids::AllocId;
 use proto::model::{Desired, EventKind, RolloutFailure, StopReason};
 use proto::units::show_duration;
@@ -106,10 +108,22 @@ impl State {
                 spec.update.healthy_deadline
             }
         };
+        let failure = self.deadline_failure(&alloc, deadline);
+        if cause == RolloutReason::Deployment && alloc.has_started() && record.current().is_gated_by(&alloc) {
+            self.fail_deployment(&alloc.job, failure, changes);
+        } else if !alloc.is_occupant() {
+            self.halt_rollout(&alloc, failure, changes);
+            self.request_stop(id, StopReason::Abandoned, changes);
+        }
+    }
+
+    /// Describes an allocation that has not started or become healthy within `deadline`.
+    pub(super) fn deadline_failure(&self, alloc: &Alloc, deadline: Duration) -> RolloutFailure {
         let checks = alloc.tasks.iter().filter_map(|task| task.health.as_ref());
         let check = checks.filter(|check| !check.is_passing()).map(|check| check.message.clone());
-        let exit = failed_task(&alloc).map(|(_, exit)| exit);
+        let exit = failed_task(alloc).map(|(_, exit)| exit);
         let detail = check.chain(exit.map(|exit| exit.reason.to_string())).find(|text| !text.is_empty());
+
         let message = format!(
             "{} on {} did not {} within {}{}",
             alloc.name(),
@@ -118,14 +132,7 @@ impl State {
             show_duration(deadline),
             detail.map(|detail| format!(": {detail}")).unwrap_or_default(),
         );
-        let failure =
-            RolloutFailure { message, tail: exit.map(|exit| exit.tail.clone()).unwrap_or_default() };
-        if cause == RolloutReason::Deployment && alloc.has_started() && record.current().is_gated_by(&alloc) {
-            self.fail_deployment(&alloc.job, failure, changes);
-        } else if !alloc.is_occupant() {
-            self.halt_rollout(&alloc, failure, changes);
-            self.request_stop(id, StopReason::Abandoned, changes);
-        }
+        RolloutFailure { message, tail: exit.map(|exit| exit.tail.clone()).unwrap_or_default() }
     }
 
     /// Handles a replacement that became terminal by itself.

@@ -9,7 +9,6 @@ use proto::time::Timestamp;
 use super::lost::is_interrupted;
 use super::plans::stop_reason_text;
 use super::runs::{RunResult, job_was_stopped, replaced_by};
-use super::slots::is_fenced_off;
 use super::statuses::failed_task;
 use crate::state::{Alloc, Changes, JobRecord, OpenRun, State, truncate_tail};
 
@@ -166,7 +165,7 @@ fn sequel(record: &JobRecord, open: &OpenRun, (before, alloc): (&Alloc, &Alloc),
     // A run that was lost, or that a user restarts, may lack a parameter that a newer version requires.
     let may_repeat = canceled.is_none() && job.has_runs() && open.run.missing_parameter(job).is_none();
     let spec = record.spec_of(alloc).filter(|_| may_repeat);
-    if alloc.state == AllocState::Failed && !is_fenced_off(alloc) {
+    if alloc.state == AllocState::Failed && !alloc.is_fenced_off() {
         return match spec.filter(|spec| open.has_retry(spec)) {
             Some(spec) => Sequel::Again(Some(now.plus(spec.reschedule.delay_after(open.retries)))),
             None => Sequel::End(failure(alloc)),

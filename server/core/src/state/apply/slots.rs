@@ -67,7 +67,7 @@ impl State {
             }
             // A stop by the fence is not a fault of the task or the node, so the slot is refilled
             // immediately.
-            AllocState::Failed if is_fenced_off(alloc) => {}
+            AllocState::Failed if alloc.is_fenced_off() => {}
             AllocState::Failed => {
                 let ran = alloc.running_since.map_or(Default::default(), |since: Timestamp| now.since(since));
                 let replacements = if ran > group.reschedule.max_delay { 0 } else { alloc.replacements };
@@ -84,12 +84,13 @@ impl State {
     }
 }
 
-/// Returns whether the allocation was stopped because its node could not reach the servers in time.
-pub(super) fn is_fenced_off(alloc: &Alloc) -> bool {
-    failed_task(alloc).is_some_and(|(_, exit)| exit.reason == ExitReason::Lease)
-}
-
 impl Alloc {
+    /// Returns whether the allocation was stopped because its node could not reach the servers in time.
+    #[must_use]
+    pub fn is_fenced_off(&self) -> bool {
+        failed_task(self).is_some_and(|(_, exit)| exit.reason == ExitReason::Lease)
+    }
+
     /// Returns whether the allocation failed because one of its tasks could not be started.
     #[must_use]
     pub fn failed_to_start(&self) -> bool {

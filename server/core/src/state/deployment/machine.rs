@@ -12,9 +12,12 @@ use super::Deployment;
 /// The phase of a deployment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// The version has no working service to protect, so it has no deadline and cannot fail.
+    /// The version has no working service to protect, so nothing limits its rollout.
     #[default]
     Ungated,
+    /// An ungated version has failed to start. There is nothing to roll back to, so its tasks are still restarted and
+    /// rescheduled, and it succeeds if they recover.
+    Retrying(RolloutFailure),
     /// The canaries start beside the old allocations, and wait for the promotion.
     Canary,
     /// The old allocations are replaced a few at a time.
@@ -58,6 +61,8 @@ pub enum Blocker {
     Placement,
     /// A group that it depends on has lost its node.
     Dependency,
+    /// The deployment is not health-gated, and the group has not been placed within its `progress_deadline`.
+    Unplaced,
 }
 
 impl Blocker {
@@ -73,7 +78,7 @@ impl Blocker {
 pub enum Transition {
     Promote,
     Pause,
-    /// A user resumes the deployment, or it is no longer blocked.
+    /// A user resumes the deployment or submits its version again, or it is no longer blocked.
     Resume,
     Block(Blocked),
     Fail(RolloutFailure, OnFailure),
@@ -101,53 +106,54 @@ impl Deployment {
             Transition::Promote => match phase {
                 Canary => Some(Rolling),
                 Blocked(_) | Paused => Some(phase.clone()),
-                Ungated | Rolling | PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
-                Successful | RolledBack(_) | Superseded(_) => None,
+                Ungated | Retrying(_) | Rolling | PausedByFailure(_) | Halted(_) | Recovering(_) => None,
+                Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Pause => match phase {
                 Canary | Rolling | Blocked(_) => Some(Paused),
-                Ungated | Paused | PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
-                Successful | RolledBack(_) | Superseded(_) => None,
+                Ungated | Retrying(_) | Paused | PausedByFailure(_) | Halted(_) | Recovering(_) => None,
+                Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Resume => match phase {
-                Blocked(_) | Paused | PausedByFailure(_) => Some(self.running_phase()),
-                Ungated | Canary | Rolling | Halted(_) | Recovering(_) | Stopped => None,
-                Successful | RolledBack(_) | Superseded(_) => None,
+                Retrying(_) | Blocked(_) | Paused | PausedByFailure(_) => Some(self.running_phase()),
+                Ungated | Canary | Rolling | Halted(_) | Recovering(_) => None,
+                Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Block(blocked) => match phase {
-                Canary | Rolling | Blocked(_) => Some(Blocked(blocked)),
-                Ungated | Paused | PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
-                Successful | RolledBack(_) | Superseded(_) => None,
+                Ungated | Canary | Rolling | Blocked(_) => Some(Blocked(blocked)),
+                Retrying(_) | Paused | PausedByFailure(_) | Halted(_) | Recovering(_) => None,
+                Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Fail(failure, response) => match phase {
-                Canary | Rolling | Blocked(_) | Paused | PausedByFailure(_) => Some(match response {
+                Ungated | Canary | Rolling | Blocked(_) | Paused | PausedByFailure(_) => Some(match response {
+                    _ if !self.is_gated() => Retrying(failure),
                     OnFailure::RollBack => RolledBack(failure),
                     OnFailure::Pause => PausedByFailure(failure),
                     OnFailure::Halt if self.fallback.is_some() => Halted(failure),
                     OnFailure::Halt => Recovering(failure),
                 }),
-                Ungated | Halted(_) | Recovering(_) | Stopped => None,
-                Successful | RolledBack(_) | Superseded(_) => None,
+                Retrying(_) | Halted(_) | Recovering(_) => None,
+                Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Succeed => match phase {
-                Ungated | Canary | Rolling | Blocked(_) | Recovering(_) => Some(Successful),
-                Paused | PausedByFailure(_) | Halted(_) | Stopped => None,
-                Successful | RolledBack(_) | Superseded(_) => None,
+                Ungated | Retrying(_) | Canary | Rolling | Blocked(_) | Recovering(_) => Some(Successful),
+                Paused | PausedByFailure(_) | Halted(_) => None,
+                Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Supersede => match phase {
                 Ungated | Canary | Rolling | Blocked(_) | Paused => Some(Superseded(None)),
                 PausedByFailure(failure) => Some(Superseded(Some(failure.clone()))),
-                Halted(_) | Recovering(_) | Stopped => None,
-                Successful | RolledBack(_) | Superseded(_) => None,
+                Retrying(_) | Halted(_) | Recovering(_) => None,
+                Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Stop => match phase {
                 Ungated | Canary | Rolling | Blocked(_) | Paused => Some(Stopped),
-                PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
-                Successful | RolledBack(_) | Superseded(_) => None,
+                Retrying(_) | PausedByFailure(_) | Halted(_) | Recovering(_) => None,
+                Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Start => match phase {
                 Stopped if self.fallback.is_some() => Some(self.running_phase()),
-                Stopped | Recovering(_) => Some(Ungated),
+                Stopped | Retrying(_) | Recovering(_) => Some(Ungated),
                 Ungated | Canary | Rolling | Blocked(_) | Paused | PausedByFailure(_) | Halted(_) => None,
                 Successful | RolledBack(_) | Superseded(_) => None,
             },
@@ -172,7 +178,7 @@ impl Deployment {
         match self.phase {
             Phase::Ungated | Phase::Canary | Phase::Rolling => DeploymentStatus::Running,
             Phase::Blocked(_) | Phase::Paused | Phase::PausedByFailure(_) => DeploymentStatus::Paused,
-            Phase::Halted(_) | Phase::Recovering(_) => DeploymentStatus::Failed,
+            Phase::Retrying(_) | Phase::Halted(_) | Phase::Recovering(_) => DeploymentStatus::Failed,
             Phase::Successful => DeploymentStatus::Successful,
             Phase::RolledBack(_) => DeploymentStatus::RolledBack,
             Phase::Stopped | Phase::Superseded(_) => DeploymentStatus::Superseded,
@@ -182,7 +188,8 @@ impl Deployment {
     #[must_use]
     pub const fn failure(&self) -> Option<&RolloutFailure> {
         match &self.phase {
-            Phase::PausedByFailure(failure)
+            Phase::Retrying(failure)
+            | Phase::PausedByFailure(failure)
             | Phase::Halted(failure)
             | Phase::Recovering(failure)
             | Phase::RolledBack(failure) => Some(failure),
@@ -197,7 +204,7 @@ impl Deployment {
     pub fn replaces(&self, is_healthy: bool) -> bool {
         match self.phase {
             // An outdated allocation can return with its node after the deployment has succeeded.
-            Phase::Ungated | Phase::Rolling | Phase::Successful => true,
+            Phase::Ungated | Phase::Retrying(_) | Phase::Rolling | Phase::Successful => true,
             Phase::Canary | Phase::Blocked(_) => !self.has_canaries(),
             Phase::Recovering(_) => !is_healthy,
             Phase::Paused | Phase::PausedByFailure(_) | Phase::Halted(_) | Phase::Stopped => false,

@@ -89,7 +89,7 @@ impl Deployment {
         Self { resumed_at: now, progress_at: now, ..Self::default() }
     }
 
-    /// Returns whether the deployment replaces allocations of a working service and can therefore fail.
+    /// Returns whether the deployment replaces allocations of a working service, so that a failure ends its rollout.
     #[must_use]
     pub fn is_gated(&self) -> bool {
         !self.groups.is_empty()
@@ -109,8 +109,8 @@ impl Deployment {
 
     /// Returns whether the deployment is health-gated, and has neither failed nor ended.
     #[must_use]
-    pub const fn can_fail(&self) -> bool {
-        matches!(self.phase, Phase::Canary | Phase::Rolling | Phase::Blocked(_) | Phase::Paused)
+    pub fn can_fail(&self) -> bool {
+        self.is_gated() && matches!(self.phase, Phase::Canary | Phase::Rolling | Phase::Blocked(_) | Phase::Paused)
     }
 
     #[must_use]
@@ -119,8 +119,14 @@ impl Deployment {
     }
 
     #[must_use]
+    pub const fn is_retrying(&self) -> bool {
+        matches!(self.phase, Phase::Retrying(_))
+    }
+
+    /// Returns whether a failure has ended the rollout of the version. That of an ungated deployment does not.
+    #[must_use]
     pub const fn has_failed(&self) -> bool {
-        self.failure().is_some()
+        self.failure().is_some() && !self.is_retrying()
     }
 
     /// Returns whether the version has failed although its fallback works. Only a user's command places it again.

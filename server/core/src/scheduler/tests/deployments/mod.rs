@@ -3,6 +3,7 @@
 mod counts;
 mod crash_loops;
 mod failures;
+mod first;
 mod kept_volumes;
 mod orders;
 mod renames;

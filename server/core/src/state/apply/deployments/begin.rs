@@ -34,7 +34,14 @@ impl State {
     ) -> Deployment {
         let previous = record.current();
         if origin == Origin::Scale && !previous.deployment.is_successful() {
-            return previous.deployment.clone();
+            let mut deployment = previous.deployment.clone();
+            if !deployment.is_gated() && deployment.may_succeed() {
+                // The new count may remove the cause of a failure or a wait.
+                deployment.phase = Phase::Ungated;
+                deployment.resumed_at = self.now;
+                deployment.ended_at = None;
+            }
+            return deployment;
         }
         let mut deployment = next.deployment.clone();
         deployment.rollback_of = (origin == Origin::Rollback).then_some(previous.version);

@@ -9,7 +9,6 @@ use proto::model::{
 };
 
 use super::Origin;
-use crate::state::apply::slots::is_fenced_off;
 use crate::state::apply::statuses::{failed_task, last_exit};
 use crate::state::deployment::{OnFailure, Transition, crash_tolerance, steps};
 use crate::state::events::EventDraft;
@@ -86,7 +85,7 @@ impl State {
     /// Fails the deployment if a step has failed without a crash, for example because its image cannot be pulled, and is not
     /// rescheduled again. The services that wait for a step have no deadline.
     pub(in crate::state::apply) fn check_step_attempts(&mut self, id: AllocId, changes: &mut Changes) {
-        let has_failed = |alloc: &&Alloc| alloc.state == AllocState::Failed && !is_fenced_off(alloc);
+        let has_failed = |alloc: &&Alloc| alloc.state == AllocState::Failed && !alloc.is_fenced_off();
         let Some(alloc) = self.allocs.get(id).filter(has_failed) else { return };
         let Some(record) = self.jobs.get(&alloc.job) else { return };
         let is_step = record.current().is_gated_by(alloc)

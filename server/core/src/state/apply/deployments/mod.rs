@@ -5,6 +5,7 @@ mod begin;
 mod crash_loop;
 mod failure;
 mod spec_versions;
+mod ungated;
 
 pub(super) use begin::Origin;
 
@@ -36,6 +37,7 @@ impl State {
             RolloutStep::FailRebalance(reason) => self.fail_rebalance(&step.job, &reason, changes),
             RolloutStep::GiveUpRun(run) => self.give_up_overdue_run(&step.job, run, changes),
             RolloutStep::Succeed => self.succeed(&step.job, changes),
+            RolloutStep::FailStart(alloc) => self.fail_start(alloc),
             RolloutStep::Block(blocked) => self.block(&step.job, blocked, changes),
             RolloutStep::Unblock if is_blocked => self.unblock(&step.job, changes),
             RolloutStep::Unblock => {}
@@ -84,6 +86,10 @@ impl State {
             ),
             Blocker::Placement => format!("a copy of {group} cannot be updated, because {cause}"),
             Blocker::Dependency => format!("{group} waits for a dependency, because {cause}"),
+            Blocker::Unplaced => {
+                let wait = self.jobs.get(key).and_then(|record| record.group(&blocked.group)?.wait.as_ref());
+                format!("{group} cannot be placed: {}", wait.map_or(&cause, |wait| &wait.message))
+            }
         }
     }
 
@@ -123,7 +129,7 @@ impl State {
         let mut deployment = record.current().deployment.clone();
         let Some(phase) = deployment.next_phase(transition) else { return false };
         deployment.phase = phase;
-        if deployment.phase == Phase::Ungated {
+        if record.stopped && deployment.phase == Phase::Ungated {
             deployment = Deployment { has_written_data: deployment.has_written_data, ..Deployment::new(now) };
         } else if deployment.status().is_active() {
             deployment.ended_at = None;
@@ -166,7 +172,7 @@ impl State {
     /// Restarts the deadlines of all running deployments. A new leader must hear from the agents before it can
     /// tell whether a deployment is late.
     pub(super) fn restart_deadlines(&mut self) {
-        for key in self.jobs.keys_where(|record| record.current().deployment.is_timed()) {
+        for key in self.jobs.keys_where(|record| record.current().deployment.status() == DeploymentStatus::Running) {
             if let Some(deployment) = self.jobs.get_mut(&key).map(JobRecord::deployment_mut) {
                 (deployment.resumed_at, deployment.progress_at) = (self.now, self.now);
             }
