@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use proto::encoding::{decode, encode};
 use server_core::state::{
-    MAX_CLUSTER_VERSION, State, decode_command, encode_command, read_snapshot, write_snapshot,
+    Kind, MAX_CLUSTER_VERSION, State, decode_command, encode_command, read_snapshot, write_snapshot,
 };
 
 use crate::summary::summary;
@@ -34,7 +35,8 @@ fn unpack(mut bytes: &[u8]) -> Vec<&[u8]> {
     log
 }
 
-fn replay(log: &[u8]) -> State {
+/// Returns the resulting state, and the kinds of commands in the log.
+fn replay(log: &[u8]) -> (State, BTreeSet<String>) {
     let (mut state, mut kinds) = (State::default(), BTreeSet::new());
     for bytes in unpack(log) {
         let command = decode_command(bytes).expect("an old command can be read");
@@ -43,13 +45,20 @@ fn replay(log: &[u8]) -> State {
         kinds.insert(format!("{:?}", command.kind).split([' ', '(', '{']).next().unwrap().to_owned());
         state.apply(command);
     }
-    assert!(kinds.len() >= 53, "a kind of command is missing: {kinds:?}");
-    state
+    (state, kinds)
+}
+
+/// Returns the names of all variants of [`Kind`], which the decoder lists when it meets an unknown one.
+fn all_kinds() -> BTreeSet<String> {
+    let error = decode::<Kind>(&encode(&"?")).expect_err("no such command").to_string();
+    let (_, names) = error.split_once("expected one of").expect("a list of variants");
+    names.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
 fn check(dir: &Path) {
     let open = |name: &str| fs::read(dir.join(name)).expect("the cluster version is recorded");
-    let (replayed, snapshot) = (replay(&open("log")), open("snapshot"));
+    let (replayed, _) = replay(&open("log"));
+    let snapshot = open("snapshot");
     let restored = read_snapshot(&mut snapshot.as_slice()).expect("an old snapshot can be read");
     assert_eq!(restored.check(), vec![]);
     if is_recording() {
@@ -57,9 +66,13 @@ fn check(dir: &Path) {
     }
     let expected = String::from_utf8(open("state.txt")).unwrap();
     assert_eq!(summary(&restored), expected, "the snapshot decodes to a different state");
-    assert_eq!(summary(&replayed), expected, "the log replays to a different state");
     assert!(snapshot_bytes(&restored) == snapshot, "the encoding of the snapshot has changed");
-    assert!(snapshot_bytes(&replayed) == snapshot, "log and snapshot are not the same state");
+
+    // A release may reword what `State::apply` stores for display, so only the digests must be equal.
+    if replayed.digest() != restored.digest() {
+        assert_eq!(summary(&replayed), expected, "the log replays to a different state");
+        panic!("the log replays to a different state, in a part that the summary omits");
+    }
 }
 
 #[test]
@@ -74,4 +87,13 @@ fn log_and_snapshot_of_every_cluster_version_give_the_same_state() {
     for version in 1..=MAX_CLUSTER_VERSION {
         check(&path(&format!("v{version}")));
     }
+}
+
+#[test]
+fn newest_log_has_every_kind_of_command() {
+    let log = fs::read(path(&format!("v{MAX_CLUSTER_VERSION}/log"))).expect("the cluster version is recorded");
+    let (_, recorded) = replay(&log);
+
+    let missing = &all_kinds() - &recorded;
+    assert!(missing.is_empty(), "add these commands to `history`: {missing:?}");
 }

@@ -40,6 +40,7 @@ mod monotonicity;
 mod network;
 mod outages;
 mod quiescence;
+mod recorded_logs;
 mod releases;
 mod replica;
 mod rollout_coverage;

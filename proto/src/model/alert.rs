@@ -123,6 +123,8 @@ kinds! {
     ForeignWriter = "foreign_writer", Critical;
     /// A task cannot start, because one of its volumes is missing or holds other data than before.
     DataMissing = "data_missing", Critical;
+    /// The replicated state of a server differs from that of the others.
+    StateMismatch = "state_mismatch", Critical;
 }
 
 impl AlertKind {

@@ -60,6 +60,8 @@ pub enum AlertSubject {
     Secrets(JobKey),
     /// The scheduled snapshots of the named server.
     ServerSnapshots(String),
+    /// The replicated state of the named server.
+    ServerState(String),
     /// The certificate of the routes with this host name.
     RouteCertificate(String),
     Token(String),
@@ -137,6 +139,7 @@ impl AlertSubject {
             Self::Rollout { job, group } => ("rollout", format!("{} {group}", path(job))),
             Self::Secrets(job) => ("secrets", path(job)),
             Self::ServerSnapshots(server) => ("snapshots", server.clone()),
+            Self::ServerState(server) => ("state", server.clone()),
             Self::RouteCertificate(host) => ("tls", host.clone()),
             Self::Token(name) => ("token", name.clone()),
         };
@@ -179,6 +182,7 @@ impl AlertSubject {
             ["rollout", job, group] => Self::Rollout { job: key(job)?, group: group.to_owned() },
             ["secrets", job] => Self::Secrets(key(job)?),
             ["snapshots", server] => Self::ServerSnapshots(server.to_owned()),
+            ["state", server] => Self::ServerState(server.to_owned()),
             ["tls", host] => Self::RouteCertificate(host.to_owned()),
             ["token", name] => Self::Token(name.to_owned()),
             _ => return None,
@@ -246,6 +250,7 @@ mod tests {
             (AlertSubject::Rollout { job: job(), group: "api".into() }, "rollout default/web api"),
             (AlertSubject::Secrets(job()), "secrets default/web"),
             (AlertSubject::ServerSnapshots("s1".into()), "snapshots s1"),
+            (AlertSubject::ServerState("s1".into()), "state s1"),
             (AlertSubject::RouteCertificate("a.example".into()), "tls a.example"),
             (AlertSubject::Token("ci".into()), "token ci"),
             (AlertSubject::Unknown("rack r1".into()), "rack r1"),

@@ -40,7 +40,7 @@ pub use loss::{GroupLossView, JobLoss, LossView, Move};
 pub use members::{JoinTokenList, JoinTokenView, KeyHolder, KeyStatus, MemberList, MemberView, NewJoinToken};
 pub use nodes::{
     DrainBlocker, DrainView, HostUsage, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList,
-    ServerView, SlotView, TransferView, VolumeList, VolumeView,
+    ServerView, SlotView, StateDigest, TransferView, VolumeList, VolumeView,
 };
 pub use rebalance::{LeftAlloc, MoveStatus, MoveView, RebalanceView};
 pub use recovery::{BucketSnapshot, NodeReplacement, RegistryLogin};

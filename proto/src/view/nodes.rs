@@ -192,10 +192,20 @@ pub struct ServerView {
     /// Why the server cannot write its scheduled snapshots, if it has had none for two intervals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_failure: Option<String>,
+    /// The digest of a recent state, once the server has computed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_digest: Option<StateDigest>,
     /// When the server's certificate expires, or its `tls_cert` if that is earlier. Both are normally renewed
     /// long before. Absent if unknown or if the server has no certificate.
     pub certificate_expires_at: Option<Timestamp>,
     /// Milliseconds by which the server's clock is ahead of the queried server's, negative if it is behind.
     /// Differences within the round-trip time count as 0. Absent if the server did not respond.
     pub clock_offset_ms: Option<i64>,
+}
+
+/// A checksum of the replicated state. All servers have the same one at the same revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct StateDigest {
+    pub revision: Revision,
+    pub crc: u32,
 }

@@ -11,6 +11,7 @@ mod route_checks;
 pub mod secrets;
 mod server_checks;
 pub mod standalone;
+mod state_checks;
 mod store;
 mod telegram_buttons;
 
@@ -65,6 +66,7 @@ impl Alerting {
         let now = self.cluster.now();
         let mut found = evaluate_cluster(&self.cluster.snapshot(), now);
         found.extend(servers.items.iter().flat_map(|server| server_checks::check_server(server, now)));
+        found.extend(state_checks::compare(&servers.items, now));
         found.extend(route_checks::check(self));
         found
     }

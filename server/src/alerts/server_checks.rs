@@ -34,6 +34,7 @@ pub(super) fn initial_findings(state: &State) -> Vec<Finding> {
                 | AlertKind::CertificateFailing
                 | AlertKind::ClockSkew
                 | AlertKind::SnapshotOverdue
+                | AlertKind::StateMismatch
         )
     };
     let open = state.alerts.open.values().filter(|alert| is_of_server(alert.kind));
@@ -49,6 +50,7 @@ pub(super) async fn run(alerting: Alerting, findings: watch::Sender<Vec<Finding>
         let now = cluster.now();
         let each = list.items.iter().flat_map(|server| check_server(server, now));
         let each = each.chain(clocks.check(&list.items)).chain(super::route_checks::check(&alerting));
+        let each = each.chain(super::state_checks::compare(&list.items, now));
         let quorum = quorum_at_risk(&cluster.snapshot(), &list.items, now);
         findings.send_replace(quorum.into_iter().chain(each).collect());
     }
@@ -139,14 +141,14 @@ pub(super) fn upload_failing(state: &server_core::state::State, now: Timestamp) 
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proto::ids::ServerId;
 
     use super::*;
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
-    fn server(id: u64) -> ServerView {
+    pub(in crate::alerts) fn server(id: u64) -> ServerView {
         ServerView {
             id: ServerId(id),
             name: format!("s{id}"),
@@ -159,6 +161,7 @@ mod tests {
             free_disk: Some(1 << 40),
             data_dir: None,
             snapshot_failure: None,
+state_digest: None,
             certificate_expires_at: Some(NOW.plus(EXPIRY_WARNING_THRESHOLD * 2)),
             clock_offset_ms: Some(0),
         }

@@ -1,5 +1,6 @@
 //! The Raft state machine: applies commands to the cluster state and publishes the result to readers.
 
+mod checkpoints;
 mod dirty_jobs;
 mod view;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use proto::error::Kind as ErrorKind;
 use server_core::state::{Changes, Outcome, Rejection, State, Touches, read_snapshot, write_snapshot};
 
+use self::checkpoints::Period;
 use crate::raft::{Fsm, FsmSnapshot, RestoreError};
 
 /// The cluster state as a Raft state machine.
@@ -46,8 +48,13 @@ impl Fsm for StateMachine {
         if self.broken {
             return self.refuse();
         }
+
+        let period = Period::of(&self.state);
         match self.state.apply_encoded(command) {
             Ok(applied) => {
+                if Period::of(&self.state) != period {
+                    self.view.checkpoints.add(&self.state);
+                }
                 self.changes.merge(applied.changes);
                 applied.outcome
             }

@@ -7,10 +7,12 @@ use parking_lot::Mutex;
 use proto::ids::Revision;
 use proto::model::Event;
 use proto::time::{BootTime, Timestamp, boottime};
+use proto::view::StateDigest;
 use server_core::state::{Changes, State, Touches};
 use tokio::sync::{Notify, broadcast, watch};
 
 use super::DirtyJobs;
+use super::checkpoints::Checkpoints;
 
 /// Event batches buffered for slow subscribers. A subscriber that lags further reads the event log of the state.
 const EVENT_BATCHES_KEPT: usize = 1024;
@@ -28,6 +30,7 @@ pub struct View {
     nodes_wake: Notify,
     events: broadcast::Sender<EventBatch>,
     broken: watch::Sender<Option<String>>,
+    pub(super) checkpoints: Checkpoints,
 }
 
 impl Default for View {
@@ -41,6 +44,7 @@ impl Default for View {
             nodes_wake: Notify::new(),
             events: broadcast::Sender::new(EVENT_BATCHES_KEPT),
             broken: watch::Sender::new(None),
+            checkpoints: Checkpoints::default(),
         }
     }
 }
@@ -74,6 +78,12 @@ impl View {
     #[must_use]
     pub fn broken(&self) -> watch::Receiver<Option<String>> {
         self.broken.subscribe()
+    }
+
+    /// Returns the digest of a recent state. Needs a tokio runtime, and returns `None` at the first call.
+    #[must_use]
+    pub fn digest(&self) -> Option<StateDigest> {
+        self.checkpoints.digest()
     }
 
     #[must_use]

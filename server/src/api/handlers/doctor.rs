@@ -120,6 +120,9 @@ fn of_alert(alert: Alert) -> Option<Diagnosis> {
         AlertKind::SnapshotOverdue => {
             (Topic::Backups, "make that directory writable, or free space on its disk")
         }
+        AlertKind::StateMismatch => {
+            return Some(Diagnosis::failure(Topic::Quorum, alert.summary, alert.details.join(" ")));
+        }
         AlertKind::ChannelDown => (
             Topic::Alerts,
             "let the servers reach the receiver, or replace the channel with `minijob alert add`",

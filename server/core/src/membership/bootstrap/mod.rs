@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::time::Timestamp;
+use proto::view::StateDigest;
 use serde::{Deserialize, Serialize};
 
 /// A server's ID, address and name, as advertised to its peers.
@@ -66,6 +67,9 @@ pub struct PeerInfo {
     /// Why the server cannot write its scheduled snapshots, if it has had none for two intervals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_failure: Option<String>,
+    /// The digest of a recent state, once the server has computed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_digest: Option<StateDigest>,
     /// When the server's certificate expires. `None` if it has no certificate or does not report it.
     pub certificate_expires_at: Option<Timestamp>,
     /// The server's wall clock when it reported this status.

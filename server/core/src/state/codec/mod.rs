@@ -2,6 +2,7 @@
 //! the types. `docs/design/state.md` has the rules for changing them.
 
 mod command;
+mod digest;
 pub(super) mod rows;
 mod snapshot;
 
