@@ -4,6 +4,7 @@ use std::fmt::{self, Write as _};
 
 use proto::ids::JobKey;
 use proto::model::Job;
+use serde::{Deserialize, Serialize};
 
 /// The names of the groups. Most jobs have only the first.
 pub const GROUPS: [&str; 2] = ["web", "worker"];
@@ -19,7 +20,7 @@ pub fn key() -> JobKey {
     JobKey::new("default", "shop")
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Behavior {
     Good,
     /// Exits before it passes its check.
@@ -29,7 +30,7 @@ pub enum Behavior {
 }
 
 /// A build of a group's program.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
     pub number: u32,
     pub behavior: Behavior,
@@ -88,7 +89,7 @@ impl fmt::Display for Program {
 }
 
 /// What limits the nodes on which a copy of `web` can run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Layout {
     #[default]
     DynamicPort,
@@ -97,7 +98,7 @@ pub enum Layout {
     Volume,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Canary {
     #[default]
     None,
@@ -105,7 +106,7 @@ pub enum Canary {
     AutoPromote,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Worker {
     #[default]
     None,
@@ -114,7 +115,7 @@ pub enum Worker {
 }
 
 /// The parts of the job file that stay the same during a script. The default is the simplest job.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shape {
     pub layout: Layout,
     pub canary: Canary,
@@ -127,7 +128,7 @@ pub struct Shape {
 }
 
 /// The parts of a group that change from one job file to the next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupFile {
     pub release: Release,
     pub count: Option<u32>,

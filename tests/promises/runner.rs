@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use crate::coverage::SITUATIONS;
 use crate::injected_bugs::Bug;
+use crate::script::Script;
 use crate::shrink::shrink;
 use crate::{generate, world};
 
@@ -25,7 +26,8 @@ fn report(seed: u64, promise: &str, is_traced: bool) -> String {
     let script = shrink(generate::script(seed), fails);
     let findings = world::run(&script, Bug::None, is_traced);
     let (violation, trace) = (&findings.violations[promise], findings.trace.join("\n"));
-    format!("seed {seed} breaks `{promise}`: {violation}\n{script}{trace}\n")
+    let line = serde_json::to_string(&script).unwrap();
+    format!("seed {seed} breaks `{promise}`: {violation}\n{script}{trace}\nfor regressions.jsonl: {line}\n")
 }
 
 /// Returns the first words of a violation that name no version, node or release. Seeds that share them probably
@@ -69,11 +71,22 @@ fn promises_hold_for_every_seed() {
     assert!(missed.is_empty(), "no seed reaches these situations: {missed:#?}");
 }
 
-/// Each of these seeds once showed a fault of the product that the first seeds do not reach.
+/// Each line is a script that once showed a fault of the product. A seed would change its meaning with the generator.
 #[test]
-fn promises_hold_for_seeds_that_found_faults() {
-    for seed in [259, 460, 742, 1384, 1838, 2124, 2235, 4219, 4652, 4709, 4728] {
-        let findings = world::run(&generate::script(seed), Bug::None, false);
-        assert!(findings.violations.is_empty(), "seed {seed}: {:?}", findings.violations);
+fn promises_hold_for_scripts_that_found_faults() {
+    for (at, line) in include_str!("regressions.jsonl").lines().enumerate() {
+        let script: Script = serde_json::from_str(line).unwrap();
+        let findings = world::run(&script, Bug::None, false);
+        assert!(findings.violations.is_empty(), "line {}: {:?}\n{script}", at + 1, findings.violations);
     }
+}
+
+#[test]
+#[ignore]
+fn tmp_dump() {
+    let mut out = String::new();
+    for seed in [259, 460, 742, 1384, 1838, 2124, 2235, 2551, 4219, 4652, 4709, 4728] {
+        out += &(serde_json::to_string(&generate::script(seed)).unwrap() + "\n");
+    }
+    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/promises/regressions.jsonl"), out).unwrap();
 }

@@ -2,10 +2,12 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::job::{GROUPS, GroupFile, Layout, Release, SECRETS, Shape};
 
 /// A command for the job.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     Run([GroupFile; 2]),
     Scale {
@@ -24,7 +26,7 @@ pub enum Command {
     SetSecrets([Option<u8>; 3]),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     Command(Command),
     Drain(usize),
@@ -43,7 +45,7 @@ pub enum Action {
     Recover,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     pub action: Action,
     /// The milliseconds until the next step, while a command continues in the background. `None` waits until the
@@ -53,7 +55,7 @@ pub struct Step {
 
 /// A test case. It begins with a stable job, and ends with an implied [`Action::Recover`]. A job with a volume is
 /// then restored from a snapshot that was saved halfway.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Script {
     pub nodes: usize,
     pub shape: Shape,
