@@ -67,6 +67,8 @@ operations! {
             expected_version: Option<JobVersion>,
             /// Deploys the images that the tags now refer to in their registries.
             #[serde(default)] pull: bool,
+            /// Confirms the update of a Compose project of the same name that has other services.
+            #[serde(default)] replace: bool,
         }
     }
 
@@ -92,6 +94,8 @@ operations! {
             #[serde(default)] variables: BTreeMap<String, String>,
             /// Previews a submission with `pull`.
             #[serde(default)] pull: bool,
+            /// Previews a submission with `replace`.
+            #[serde(default)] replace: bool,
         }
     }
 

@@ -72,7 +72,7 @@ pub use monitored::{BlockedStarts, MonitoredKind, MonitoredResource, MonitoredSt
 pub use network::{Endpoint, NamedNetwork, Subnet};
 pub use node::{Eligibility, Liveness, NodeIdentity};
 pub use oom::{Oom, OomKills};
-pub use origin::{MountedFiles, Origin};
+pub use origin::{Claim, MountedFiles, Origin};
 pub use placement::{Affinity, DEFAULT_WEIGHT, Placement, Spread};
 pub use policy::{Backoff, Interval, Migrate, OnExhausted, OnLoss, Reschedule, Restart, RestartOn};
 pub use port::{Access, DYNAMIC_PORTS, Port, Protocol};

@@ -15,6 +15,7 @@ pub mod format;
 pub mod health;
 pub mod job_diff;
 pub mod membership;
+pub mod ownership;
 pub mod scheduler;
 pub mod sizing;
 pub mod state;

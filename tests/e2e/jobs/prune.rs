@@ -46,7 +46,7 @@ fn prune_stops_jobs_removed_from_directory() {
     }
     checkout(&cluster, "blog", "git@git.example:acme/blog.git", &["moves"]);
     let moved = run(&cluster, "run --detach blog/jobs/moves.yml", 0);
-    assert!(moved.stderr.contains("belonged to the job set `git.example/acme/shop//jobs`"), "{moved:?}");
+    assert!(moved.stdout.contains("belonged to the job set `git.example/acme/shop//jobs`"), "{moved:?}");
     // An edit over HTTP keeps the job in its set.
     let edit = serde_json::json!({ "job_file": job::shell("goes", 2, "exec sleep 1000") }).to_string();
     let (url, token) = (format!("{}/v1/jobs", cluster.addr()), cluster.token());

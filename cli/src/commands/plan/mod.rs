@@ -91,7 +91,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let stderr = Stderr::new(global);
         let images = ImageUpdates::new(&loaded, args.pull, &args.docker).await?;
         let node = args.reading.node.as_deref();
-        ownership::check(&servers, &mut loaded.jobs, &images, node, args.replace, stderr).await?;
+        ownership::add_claims(&servers, &mut loaded.jobs, node, args.replace).await?;
         let mut plans = Vec::new();
         for job in &loaded.jobs {
             plans.push(plan_one_of(&servers, job, &loaded.jobs, &images).await?);

@@ -143,10 +143,12 @@ async fn deploy(
 
     let images = ImageUpdates::new(&loaded, args.pull, &args.docker.socket).await?;
     let Loaded { mut jobs, projects, .. } = loaded;
-    ownership::check(servers, &mut jobs, &images, args.reading.node.as_deref(), args.replace, stderr).await?;
+    ownership::add_claims(servers, &mut jobs, args.reading.node.as_deref(), args.replace).await?;
     let removed = prune::find(servers, sets, &jobs, args.replace, stderr).await?;
 
     if args.docker.take_over || args.docker.build {
+        // A build would move the image tags of another project of the same name.
+        planning::check_refusals(servers, &jobs, &images).await?;
         let takeover_exit =
             run_docker_steps(args, &mut jobs, &projects, &images, servers, &mut progress).await?;
         if let Some(exit) = takeover_exit {

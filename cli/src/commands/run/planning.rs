@@ -42,3 +42,15 @@ pub async fn plan_one_of(
     }
     Err(error)
 }
+
+/// Fails if the servers would refuse one of the jobs. Other errors are left to the submission.
+pub(super) async fn check_refusals(servers: &Servers, jobs: &[Job], images: &ImageUpdates) -> Result<(), Error> {
+    for job in jobs {
+        if let Err(error) = plan_one_of(servers, job, jobs, images).await
+            && error.kind == Kind::Refused
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
+}

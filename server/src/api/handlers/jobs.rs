@@ -15,7 +15,7 @@ use server_core::state::{JobRecord, Kind};
 use super::blocking::run_blocking;
 use super::images::{ImageReport, pin_images};
 use super::stats::add_progress;
-use super::{Call, Caller, Handler, JobFile, namespaces, resolve, secrets, wait_for};
+use super::{Call, Caller, Handler, JobFile, namespaces, ownership, resolve, secrets, wait_for};
 use crate::api::views;
 use crate::cluster::Cluster;
 
@@ -41,11 +41,12 @@ impl Handler for PutJobFile {
             variables: self.variables,
         };
         let mut jobs = file.parse(call.caller).await?;
+        // A client that names the current version knows the job that it updates.
+        let replace = self.replace || self.expected_version.is_some();
         for job in &mut jobs {
-            // A file cannot state an origin, and an edit must not remove the job from its job set.
-            let state = call.cluster.snapshot();
-            job.origin = state.jobs.get(&job.key).and_then(|it| it.origin.as_deref().cloned()).map(Box::new);
+            ownership::check_file(&call.cluster.snapshot(), job, replace)?;
         }
+
         let expected_version = self.expected_version;
         if expected_version.is_some() && jobs.len() > 1 {
             let message =
@@ -102,11 +103,13 @@ async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
         return Err(Error::too_large(format!("the message is longer than {max} bytes")));
     }
     let ImageReport { unpinned_images, image_notes } = pin_images(call, &mut job, &put.images).await?;
+    let mut warnings = ownership::check(&cluster.snapshot(), &mut job)?;
+
     let (state, now) = (cluster.snapshot(), cluster.now());
     let job = run_blocking(caller, move || Ok(check_canaries(&state, &job, now).map(|()| job)?)).await?;
     let key = job.key.clone();
     let found = super::volumes::find_existing(call, &job).await?;
-    let warnings = DataSearch::new(&cluster.snapshot(), &job).warnings();
+    warnings.extend(DataSearch::new(&cluster.snapshot(), &job).warnings());
     let kind =
         Kind::PutJob { job: Box::new(job), expected: put.expected_version, message: put.message, found };
     let result = call.write(kind).await?;

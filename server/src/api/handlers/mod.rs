@@ -31,6 +31,7 @@ mod one_off;
 mod rebalance;
 mod registries;
 mod replacement;
+mod ownership;
 mod resolve;
 mod runs;
 mod secrets;

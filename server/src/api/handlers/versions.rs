@@ -156,8 +156,10 @@ impl Handler for PlanJob {
         let mut job = check_job(caller, self.job.0).await?;
         super::namespaces::check_allow_from(&cluster.snapshot(), caller, &job, &self.namespaces)?;
         super::ingress::check_routes(call, std::slice::from_ref(&job))?;
-        job.origin = None;
         let image_notes = pin_images(call, &mut job, &self.images).await?.image_notes;
+        let mut warnings = super::ownership::check(&cluster.snapshot(), &mut job)?;
+        job.origin = None;
+
         let found = super::volumes::find_existing(call, &job).await?;
         let (state, now) = (cluster.snapshot(), cluster.now());
         carry_over(state.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
@@ -173,7 +175,7 @@ impl Handler for PlanJob {
             let hidden = outcome.preempted.iter().filter(|(key, _)| !reader.can_see(key));
             let hidden: u32 = hidden.map(|(_, count)| count).sum();
             outcome.preempted.retain(|key, _| reader.can_see(key));
-            let mut warnings = views::service_collisions(&state, &job, |key| reader.can_see(key));
+            warnings.extend(views::service_collisions(&state, &job, |key| reader.can_see(key)));
             warnings.extend(server_core::scheduler::DataSearch::new(&state, &job).warnings());
             let mut plan = Plan { image_notes, warnings, ..views::plan(&state, &job, &outcome) };
             plan.preempted.extend((hidden > 0).then(|| ("other jobs".to_owned(), hidden)));
@@ -195,7 +197,8 @@ impl Handler for PlanJobFile {
         };
         let jobs = file.parse(call.caller).await?;
         let namespaces = super::namespaces::of_jobs(&jobs);
-        for job in jobs {
+        for mut job in jobs {
+            super::ownership::check_file(&call.cluster.snapshot(), &mut job, self.replace)?;
             let images = ImageUpdate { pull: self.pull, ..ImageUpdate::default() };
             let plan = PlanJob { job: EncodedJob(job), images, namespaces: namespaces.clone() };
             items.push(call.run(plan).await?);

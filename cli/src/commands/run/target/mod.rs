@@ -16,7 +16,6 @@ use proto::model::Job;
 use self::node::{Context, Target, allows_all_paths};
 use super::existing::{Existing, existing_job};
 use super::local_node::is_this_host;
-use super::ownership;
 use crate::api_client::{Servers, read, with_servers};
 use crate::exit::Failure;
 use crate::files::{self, CheckedFile, Loaded, ReadOptions};
@@ -75,7 +74,7 @@ async fn place_projects(
 
 /// Names the source of the existing job in an error, because the cause may be that two projects have one name.
 fn with_source(mut error: Error, existing: Option<&Existing>) -> Error {
-    if let Some(source) = existing.and_then(|existing| ownership::source(&existing.origin)) {
+    if let Some(source) = existing.and_then(|existing| existing.origin.source()) {
         error.details.push(format!(
             "the job was submitted from {source}; if this is another project, rename it with `--project-name NAME`"
         ));
