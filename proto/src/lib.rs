@@ -18,6 +18,7 @@ pub mod links;
 pub mod model;
 pub mod names;
 pub mod panic;
+pub mod record;
 pub mod search;
 pub mod signals;
 pub mod text;

@@ -47,12 +47,8 @@ impl Files {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
             self.remove_surplus(period.start);
         }
-
-        let content = period.encode_to_vec();
-        let length = (content.len() as u32).to_le_bytes();
-        let checksum = crc32fast::hash(&content).to_le_bytes();
-        let frame = [MARKER, &length, &checksum, &content[..]].concat();
-
+        let mut frame = MARKER.to_vec();
+        proto::record::append(&mut frame, &period.encode_to_vec());
         let mut file = File::options().append(true).create(true).open(path)?;
         if file.metadata()?.len() + frame.len() as u64 > MAX_FILE_BYTES {
             return Err(io::Error::other("the node has too many tasks and routes"));
@@ -100,12 +96,7 @@ pub(super) fn read(path: &Path, length: u64) -> impl Iterator<Item = StoredPerio
     let markers = Vec::from_iter(memchr::memmem::find_iter(&bytes, MARKER));
     let bytes = Bytes::from(bytes);
     markers.into_iter().filter_map(move |at| {
-        let (length, rest) = bytes[at + MARKER.len()..].split_first_chunk()?;
-        let (checksum, rest) = rest.split_first_chunk()?;
-        let content = rest.get(..u32::from_le_bytes(*length) as usize)?;
-        if crc32fast::hash(content).to_le_bytes() != *checksum {
-            return None;
-        }
+        let (content, _) = proto::record::split_first(&bytes[at + MARKER.len()..]).ok()?;
         StoredPeriod::decode(bytes.slice_ref(content)).ok()
     })
 }

@@ -15,8 +15,8 @@ const FILE_NAME: &str = "catalog";
 pub fn load(dir: &DataDir) -> Vec<Change> {
     let path = dir.root().join(FILE_NAME);
     let parse = |bytes: Vec<u8>| {
-        let (crc, body) = bytes.split_first_chunk::<4>()?;
-        (crc32fast::hash(body) == u32::from_be_bytes(*crc)).then(|| decode(body).ok())?
+        let body = proto::record::decode(&bytes).ok()?;
+        decode(body).ok()
     };
     let reason = match file::read(&path, CATALOG_BYTES_MAX as u64).map(|bytes| bytes.map(parse)) {
         Ok(None) => return Vec::new(),
@@ -33,8 +33,7 @@ pub fn load(dir: &DataDir) -> Vec<Change> {
 /// # Errors
 /// Fails on an I/O error, in which case the old catalog is intact.
 pub fn save(dir: &DataDir, changes: &[Change]) -> Result<usize, FileError> {
-    let body = encode(&changes);
-    let bytes = [&crc32fast::hash(&body).to_be_bytes()[..], &body].concat();
+    let bytes = proto::record::encode(&encode(&changes));
     file::replace(&dir.root().join(FILE_NAME), &bytes).map(|()| bytes.len())
 }
 

@@ -34,10 +34,7 @@ pub fn load(dir: &DataDir) -> Result<Option<Position>, PositionError> {
     let bytes = file::read(&path, POSITION_BYTES).map_err(|source| PositionError::Read { source })?;
     let Some(bytes) = bytes else { return Ok(None) };
     let parse = || {
-        let (crc, body) = bytes.split_first_chunk::<4>()?;
-        if crc32fast::hash(body) != u32::from_be_bytes(*crc) {
-            return None;
-        }
+        let body = proto::record::decode(&bytes).ok()?;
         position_from_wire(v1::Position::decode(body).ok()).ok()
     };
     parse().map(Some).ok_or(PositionError::Corrupt { path })
@@ -49,8 +46,7 @@ pub fn load(dir: &DataDir) -> Result<Option<Position>, PositionError> {
 /// Fails on an I/O error, in which case the old position is intact.
 pub fn save(dir: &DataDir, position: Position) -> Result<(), FileError> {
     let body = position_to_wire(position).encode_to_vec();
-    let mut bytes = crc32fast::hash(&body).to_be_bytes().to_vec();
-    bytes.extend(body);
+    let bytes = proto::record::encode(&body);
     file::replace(&dir.root().join("position"), &bytes)
 }
 

@@ -10,6 +10,7 @@ use client_core::task_machine::TaskState;
 use proto::encoding::{self, DecodeError};
 use proto::ids::{AllocId, ClusterEpoch};
 use proto::model::AllocState;
+use proto::record::Damage;
 use proto::time::{BootTime, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -89,11 +90,9 @@ impl Record {
 
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let body = encoding::encode(self);
         let mut bytes = MAGIC.to_vec();
         bytes.extend(VERSION.to_be_bytes());
-        bytes.extend(crc32fast::hash(&body).to_be_bytes());
-        bytes.extend(body);
+        bytes.extend(proto::record::encode(&encoding::encode(self)));
         bytes
     }
 
@@ -106,12 +105,13 @@ impl Record {
         let rest = bytes.strip_prefix(MAGIC).ok_or(RecordError::BadHeader)?;
         let (version, rest) = rest.split_first_chunk::<4>().ok_or(RecordError::BadHeader)?;
         let version = u32::from_be_bytes(*version);
-        let (crc, body) = rest.split_first_chunk::<4>().ok_or(RecordError::BadHeader)?;
+
         // Verify the checksum before the version. Garbage that passed for a newer format would prevent the
         // agent from starting.
-        if crc32fast::hash(body) != u32::from_be_bytes(*crc) {
-            return Err(RecordError::Checksum);
-        }
+        let body = proto::record::decode(rest).map_err(|damage| match damage {
+            Damage::Truncated => RecordError::BadHeader,
+            Damage::Checksum => RecordError::Checksum,
+        })?;
         if version > VERSION {
             return Err(RecordError::TooNew(version));
         }

@@ -28,19 +28,15 @@ pub(super) fn read(data_dir: &Path) -> Result<Option<RecordIntent>, IntentError>
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(error.to_string())),
     };
-    let body = bytes.strip_prefix(MAGIC).ok_or_else(|| unreadable("invalid header".into()))?;
-    let (sum, body) = body.split_at_checked(4).ok_or_else(|| unreadable("the file is truncated".into()))?;
-    if sum != crc32fast::hash(body).to_be_bytes() {
-        return Err(unreadable("checksum mismatch".into()));
-    }
+    let record = bytes.strip_prefix(MAGIC).ok_or_else(|| unreadable("invalid header".into()))?;
+    let body = proto::record::decode(record).map_err(|damage| unreadable(damage.to_string()))?;
     decode(body).map(Some).map_err(|_| unreadable("written by a newer minijob".into()))
 }
 
 /// Writes the bootstrap intent atomically. Blocks on disk I/O.
 pub(super) fn write(data_dir: &Path, intent: &RecordIntent) -> io::Result<()> {
-    let body = encode(intent);
-    let sum = crc32fast::hash(&body).to_be_bytes();
-    proto::fs::write_atomic(&data_dir.join(FILE), &[MAGIC, &sum, &body].concat(), 0o600)
+    let record = proto::record::encode(&encode(intent));
+    proto::fs::write_atomic(&data_dir.join(FILE), &[MAGIC, record.as_slice()].concat(), 0o600)
 }
 
 #[cfg(test)]

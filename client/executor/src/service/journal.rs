@@ -120,19 +120,11 @@ impl Journal {
 }
 
 fn append(out: &mut Vec<u8>, entry: &Entry) {
-    let body = entry.encode_to_vec();
-    out.extend_from_slice(&(body.len() as u32).to_le_bytes());
-    out.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
-    out.extend_from_slice(&body);
+    proto::record::append(out, &entry.encode_to_vec());
 }
 
 fn parse(bytes: &[u8]) -> Option<(Entry, &[u8])> {
-    let (length, rest) = bytes.split_first_chunk()?;
-    let (sum, rest) = rest.split_first_chunk()?;
-    let (body, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-    if crc32fast::hash(body) != u32::from_le_bytes(*sum) {
-        return None;
-    }
+    let (body, rest) = proto::record::split_first(bytes).ok()?;
     Some((Entry::decode(body).ok()?, rest))
 }
 
