@@ -9,6 +9,7 @@ pub mod api;
 pub mod catalog;
 pub mod encoding;
 pub mod error;
+pub mod framing;
 pub mod fs;
 pub mod history;
 pub mod ids;

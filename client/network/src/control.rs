@@ -12,11 +12,12 @@ use std::time::Duration;
 use client_core::names::local::Description;
 use proto::catalog::Change;
 use proto::encoding;
+use proto::framing::{Framing, Prefix};
 use proto::ids::{AllocId, NodeId};
 use proto::ingress::{TrafficReport, Value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 /// The first argument of a network process.
 pub const SUBCOMMAND: &str = "network";
@@ -26,7 +27,8 @@ pub const NETWORK: &str = "network";
 pub const INGRESS: &str = "ingress";
 
 /// The largest message is the complete catalog, which takes about 200 bytes for each allocation of the cluster.
-const MAX_MESSAGE_BYTES: u32 = 256 << 20;
+const MAX_MESSAGE_BYTES: usize = 256 << 20;
+const FRAMING: Framing = Framing::new(Prefix::U32BigEndian, MAX_MESSAGE_BYTES);
 
 /// The arguments of a network process. The agent replaces a process whose settings differ from its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,11 +176,10 @@ pub fn sockets(directory: &Path) -> Vec<PathBuf> {
 /// Writes one message. This function is not cancel safe.
 ///
 /// # Errors
-/// If the connection is closed.
+/// If the connection is closed or the message is too long.
 pub async fn send(to: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
-    let body = encoding::encode(message);
-    let length = u32::try_from(body.len()).map_err(io::Error::other)?;
-    to.write_all(&[&length.to_be_bytes()[..], &body].concat()).await
+    let frame = FRAMING.encode(&encoding::encode(message))?;
+    to.write_all(&frame).await
 }
 
 /// Reads the next message that this version knows. This function is not cancel safe.
@@ -187,12 +188,7 @@ pub async fn send(to: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) 
 /// If the connection is closed or a message is too long.
 pub async fn receive<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     loop {
-        let length = from.read_u32().await?;
-        if length > MAX_MESSAGE_BYTES {
-            return Err(io::Error::other(format!("a control message has {length} bytes")));
-        }
-        let mut body = vec![0; length as usize];
-        from.read_exact(&mut body).await?;
+        let body = crate::frames::read(FRAMING, from).await?;
         match encoding::decode(&body) {
             Ok(message) => return Ok(message),
             Err(error) => tracing::warn!(%error, "skipping a control message of another version"),

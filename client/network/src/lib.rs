@@ -11,6 +11,7 @@ mod cgroups;
 pub mod control;
 pub mod dns;
 pub mod firewall;
+mod frames;
 pub mod ingress;
 mod netlink;
 pub mod peers;

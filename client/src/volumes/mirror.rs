@@ -11,13 +11,15 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt as _;
 
 use proto::encoding;
+use proto::framing::{Framing, Prefix};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::tree::{BLOCK, Entry, Kind, Root, Writer, at, is_sparse, read_block, write_block};
 
-const MAX_MESSAGE_BYTES: u32 = 4 << 20;
+const MAX_MESSAGE_BYTES: usize = 4 << 20;
+const FRAMING: Framing = Framing::new(Prefix::U32BigEndian, MAX_MESSAGE_BYTES);
 /// The blocks that one request compares. Their checksums must fit into the buffers of the connection, because the
 /// sender may be writing meanwhile.
 const WINDOW: usize = 256;
@@ -198,18 +200,10 @@ fn checksum(block: &[u8]) -> Checksum {
 
 /// Writes a message with its length, and does not flush.
 pub(super) fn send(link: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
-    let body = encoding::encode(message);
-    link.write_all(&u32::try_from(body.len()).map_err(io::Error::other)?.to_be_bytes())?;
-    link.write_all(&body)
+    link.write_all(&FRAMING.encode(&encoding::encode(message))?)
 }
 
 pub(super) fn receive<T: DeserializeOwned>(link: &mut impl Read) -> io::Result<T> {
-    let mut length = [0; 4];
-    link.read_exact(&mut length)?;
-    if u32::from_be_bytes(length) > MAX_MESSAGE_BYTES {
-        return Err(io::Error::other("the other node has sent a message that is too long"));
-    }
-    let mut body = vec![0; u32::from_be_bytes(length) as usize];
-    link.read_exact(&mut body)?;
+    let body = FRAMING.read(link)?;
     encoding::decode(&body).map_err(io::Error::other)
 }

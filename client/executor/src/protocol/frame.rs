@@ -1,10 +1,12 @@
 //! Message framing: a four-byte little-endian length, then one protobuf message.
 
 use prost::Message;
+use proto::framing::{Framing, Prefix, TooLong};
 
 /// Maximum size of a frame between agent and executor. The largest message is a start request, and the kernel
 /// limits arguments plus environment to 2 MiB (`ARG_MAX`).
 pub const FRAME_BYTES_MAX: usize = 4 << 20;
+const FRAMING: Framing = Framing::new(Prefix::U32LittleEndian, FRAME_BYTES_MAX);
 
 /// An error that makes the rest of a frame stream unusable.
 #[derive(Debug, thiserror::Error)]
@@ -16,19 +18,18 @@ pub enum FrameError {
     Undecodable(#[source] prost::DecodeError),
 }
 
+impl From<TooLong> for FrameError {
+    fn from(error: TooLong) -> Self {
+        Self::TooLong { bytes: error.bytes }
+    }
+}
+
 /// Appends `message` to `out` as one frame.
 ///
 /// # Errors
 /// [`FrameError::TooLong`] if the message exceeds the frame limit. `out` is left unchanged.
 pub fn encode<M: Message>(message: &M, out: &mut Vec<u8>) -> Result<(), FrameError> {
-    let bytes = message.encoded_len();
-    if bytes > FRAME_BYTES_MAX {
-        return Err(FrameError::TooLong { bytes });
-    }
-    out.reserve(bytes + 4);
-    out.extend_from_slice(&(bytes as u32).to_le_bytes());
-    message.encode(out).expect("encoding into a Vec cannot fail");
-    Ok(())
+    Ok(FRAMING.append(out, &message.encode_to_vec())?)
 }
 
 /// Removes and returns the first complete message in `buffer`. Returns `None` if more bytes are needed.
@@ -36,17 +37,7 @@ pub fn encode<M: Message>(message: &M, out: &mut Vec<u8>) -> Result<(), FrameErr
 /// # Errors
 /// Fails if the frame is too long or cannot be decoded. The caller must then close the connection.
 pub fn decode<M: Message + Default>(buffer: &mut bytes::BytesMut) -> Result<Option<M>, FrameError> {
-    use bytes::Buf;
-    let Some(head) = buffer.first_chunk::<4>() else { return Ok(None) };
-    let bytes = u32::from_le_bytes(*head) as usize;
-    if bytes > FRAME_BYTES_MAX {
-        return Err(FrameError::TooLong { bytes });
-    }
-    if buffer.len() < 4 + bytes {
-        return Ok(None);
-    }
-    buffer.advance(4);
-    let body = buffer.split_to(bytes);
+    let Some(body) = FRAMING.take(buffer)? else { return Ok(None) };
     M::decode(&body[..]).map(Some).map_err(FrameError::Undecodable)
 }
 

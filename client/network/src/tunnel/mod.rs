@@ -14,17 +14,19 @@ use std::time::Duration;
 
 use client_core::names::access::{Connect, Refusal};
 use pki::tls::{PeerStream, PeerTls};
+use proto::framing::{Framing, Prefix};
 use proto::ids::{AllocId, NodeId};
 pub use relay::relay;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 pub use socket::{CHUNK, Socket, Wire, dial, prepare};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 /// The time for a TCP connect, and again for the TLS handshake.
 pub const SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of a message, in bytes.
 const MAX_MESSAGE: usize = 1_024;
+const FRAMING: Framing = Framing::new(Prefix::U16BigEndian, MAX_MESSAGE);
 /// The number of changes that always fit into one message.
 const MAX_CHANGES: usize = 64;
 /// The maximum number of ready allocations that a peer may announce.
@@ -93,20 +95,13 @@ pub fn transfer_socket(id: u64) -> String {
 /// # Errors
 /// Fails if the stream ends, or if the message is too large or invalid.
 pub async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    let length = usize::from(from.read_u16().await?);
-    if length > MAX_MESSAGE {
-        let message = format!("the peer sent a message of {length} bytes (limit {MAX_MESSAGE})");
-        return Err(io::Error::other(message));
-    }
-    let mut bytes = vec![0; length];
-    from.read_exact(&mut bytes).await?;
+    let bytes = crate::frames::read(FRAMING, from).await?;
     proto::encoding::decode(&bytes).map_err(io::Error::other)
 }
 
 pub async fn write(to: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
-    let bytes = proto::encoding::encode(message);
-    let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
-    to.write_all(&[&length.to_be_bytes(), bytes.as_slice()].concat()).await?;
+    let frame = FRAMING.encode(&proto::encoding::encode(message))?;
+    to.write_all(&frame).await?;
     to.flush().await
 }
 
