@@ -6,16 +6,15 @@ use std::time::{Duration, Instant};
 
 use network::tunnel::{self, Answer, SETUP_TIMEOUT, Wire, within};
 use pki::tls::PeerTls;
-use proto::encoding;
 use proto::ids::NodeId;
-use proto::volumes::{Pass, Progress, Ticket};
+use proto::volumes::{Input, Pass, Progress, Reply, Ticket};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufStream};
 use tokio::net::{TcpListener, UnixListener};
 
 use super::mirror::{self, Sender, receive, send};
 use super::tree::{Root, at};
-use super::{Input, Work};
+use super::{Inputs, Work, unexpected_input};
 use crate::drivers::docker::volume_data::VolumeLabels;
 
 const BUFFER_BYTES: usize = 64 << 10;
@@ -56,18 +55,23 @@ impl Write for Link<'_> {
 }
 
 impl Work {
-    pub(super) fn send(&self, (to, port): (NodeId, u16), ticket: Ticket, mut input: Input) -> io::Result<()> {
+    pub(super) fn send(
+        &self,
+        (to, port): (NodeId, u16),
+        ticket: Ticket,
+        mut input: Inputs,
+    ) -> io::Result<()> {
         let mut link = self.link(self.wait(self.connect(to, port, ticket))?);
         let mut senders: Vec<_> =
             self.request.volumes.iter().map(|volume| (volume, Sender::default())).collect();
         while let Some(message) = input.blocking_recv() {
-            let pass = encoding::decode(&message).map_err(io::Error::other)?;
+            let Input::Pass(pass) = message else { return Err(unexpected_input()) };
             let (is_last, mut read, mut reported) = (pass == Pass::Last, 0, Instant::now());
             let mut progress = |bytes: usize| {
                 read += bytes as u64;
                 if reported.elapsed() >= PROGRESS_INTERVAL {
                     reported = Instant::now();
-                    self.output.try_send(encoding::encode(&Progress::Read(read)).into()).ok();
+                    self.output.try_send(Reply::Progress(Progress::Read(read))).ok();
                 }
             };
             self.check_unused(is_last)?;
@@ -86,7 +90,7 @@ impl Work {
                     return Err(context(io::Error::other(message)));
                 }
             }
-            self.reply(&Progress::PassDone)?;
+            self.reply(Reply::Progress(Progress::PassDone))?;
         }
         Ok(())
     }
@@ -176,7 +180,7 @@ impl Work {
         ticket: Ticket,
         next: impl AsyncFn() -> io::Result<Box<dyn Stream>>,
     ) -> io::Result<Box<dyn Stream>> {
-        self.output.send(encoding::encode(&port).into()).await.map_err(io::Error::other)?;
+        self.output.send(Reply::Port(port)).await.map_err(io::Error::other)?;
         loop {
             if let Ok(mut stream) = next().await
                 && within(SETUP_TIMEOUT, tunnel::read(&mut stream)).await.ok() == Some(ticket.secret)

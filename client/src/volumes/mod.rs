@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf as _, Bytes};
 use pki::tls::{Credentials, PeerTls};
 use proto::model::{Permission, Volume};
-use proto::volumes::{Operation, Request};
+use proto::volumes::{Input, Operation, Reply, Request};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -37,7 +37,8 @@ const MEASURE_WAIT: Duration = Duration::from_millis(1500);
 const SIZE_REUSE_FACTOR: u32 = 50;
 const MAX_SIZES: usize = 10_000;
 
-type Input = mpsc::Receiver<Bytes>;
+/// The channel closes at the end of the input, so it never has an [`Input::End`].
+type Inputs = mpsc::Receiver<Input>;
 
 pub struct Volumes {
     tasks: Arc<Context>,
@@ -67,7 +68,7 @@ struct Work {
     settings: NodeSettings,
     runtime: tokio::runtime::Handle,
     cancel: CancellationToken,
-    output: mpsc::Sender<Bytes>,
+    output: mpsc::Sender<Reply>,
 }
 
 impl From<io::Error> for Failure {
@@ -98,8 +99,8 @@ impl Volumes {
     pub async fn serve(
         self: Arc<Self>,
         request: Request,
-        input: Input,
-        output: mpsc::Sender<Bytes>,
+        input: Inputs,
+        output: mpsc::Sender<Reply>,
     ) -> Result<(), Failure> {
         let settings = self.tasks.settings.borrow().for_namespace(&request.namespace);
         let (runtime, cancel) = (tokio::runtime::Handle::current(), self.stop.child_token());
@@ -112,7 +113,7 @@ impl Volumes {
     }
 
     /// Replies with the known sizes. A slow measurement goes on, for the sake of a later request.
-    async fn report_sizes(&self, mut work: Work, input: Input) -> Result<(), Failure> {
+    async fn report_sizes(&self, mut work: Work, input: Inputs) -> Result<(), Failure> {
         let (volumes, output) =
             (work.request.volumes.clone(), std::mem::replace(&mut work.output, mpsc::channel(1).0));
         let measure = async { work.spawn(input, self.measuring.clone().lock_owned().await).await };
@@ -120,13 +121,13 @@ impl Volumes {
         let known = self.sizes.lock().await;
         let sizes: Vec<_> = volumes.iter().map(|it| known.get(it.source.name())?.0).collect();
         drop(known);
-        Ok(output.send(proto::encoding::encode(&sizes).into()).await.map_err(io::Error::other)?)
+        Ok(output.send(Reply::Sizes(sizes)).await.map_err(io::Error::other)?)
     }
 }
 
 impl Work {
     /// Runs the request on a new thread, which owns `guard`.
-    async fn spawn(self, input: Input, guard: impl Send + 'static) -> Result<(), Failure> {
+    async fn spawn(self, input: Inputs, guard: impl Send + 'static) -> Result<(), Failure> {
         let ((done, result), tracked) = (oneshot::channel(), self.node.tasks.tracker.token());
         let span = tracing::Span::current();
         std::thread::Builder::new().name("volumes".into()).spawn(move || {
@@ -136,7 +137,7 @@ impl Work {
         result.await.map_err(|error| Failure::Interrupted(io::Error::other(error)))?
     }
 
-    fn run(&self, input: Input) -> Result<(), Failure> {
+    fn run(&self, input: Inputs) -> Result<(), Failure> {
         let Request { volumes, operation, .. } = &self.request;
         let writes = matches!(
             operation,
@@ -156,13 +157,17 @@ impl Work {
         let only = || volumes.first().ok_or(io::Error::from(io::ErrorKind::InvalidInput));
         match *operation {
             Operation::Measure => self.measure(),
-            Operation::Inspect => self.reply_for_each(|volume| self.inspect(volume))?,
-            Operation::Find => self.reply_for_each(|volume| Ok(self.has_path(volume)))?,
-            Operation::Examine => self.reply_for_each(|volume| self.location(volume)?.examine())?,
-            Operation::Mark(flag) => self.reply_for_each(|volume| self.location(volume)?.mark(flag))?,
+            Operation::Inspect => self.reply_for_each(Reply::Inspections, |volume| self.inspect(volume))?,
+            Operation::Find => self.reply_for_each(Reply::Answers, |volume| Ok(self.has_path(volume)))?,
+            Operation::Examine => {
+                self.reply_for_each(Reply::States, |volume| self.location(volume)?.examine())?
+            }
+            Operation::Mark(flag) => {
+                self.reply_for_each(Reply::States, |volume| self.location(volume)?.mark(flag))?
+            }
             Operation::Probe(number) => self.probe(number, input)?,
-            Operation::FindProbe(number) => self.reply(&self.finds_probe(number)?)?,
-            Operation::SetAside(ref tag) => self.reply_for_each(|volume| {
+            Operation::FindProbe(number) => self.reply(Reply::ProbeFound(self.finds_probe(number)?))?,
+            Operation::SetAside(ref tag) => self.reply_for_each(Reply::Answers, |volume| {
                 let root = self.create(volume)?;
                 self.aside(volume, tag)?.take(&root, &self.cancel)
             })?,
@@ -186,7 +191,7 @@ impl Work {
             }
             Operation::Import => {
                 let grant = self.missing_grant();
-                let (root, input) = (self.create(only()?)?, Reader(input, Bytes::new()));
+                let (root, input) = (self.create(only()?)?, ArchiveReader { input, unread: Bytes::new() });
                 let staged = archive::Staged::unpack(&root, input, grant.as_deref(), &self.cancel)?;
                 self.check_unused(true)?;
                 staged.commit().map_err(Failure::Interrupted)?;
@@ -195,8 +200,13 @@ impl Work {
         Ok(())
     }
 
-    fn reply_for_each<T: serde::Serialize>(&self, work: impl Fn(&Volume) -> io::Result<T>) -> io::Result<()> {
-        self.reply(&self.request.volumes.iter().map(work).collect::<io::Result<Vec<T>>>()?)
+    fn reply_for_each<T>(
+        &self,
+        to_reply: fn(Vec<T>) -> Reply,
+        work: impl Fn(&Volume) -> io::Result<T>,
+    ) -> io::Result<()> {
+        let results = self.request.volumes.iter().map(work).collect::<io::Result<Vec<T>>>()?;
+        self.reply(to_reply(results))
     }
 
     fn location(&self, volume: &Volume) -> io::Result<Location> {
@@ -244,16 +254,16 @@ impl Work {
         result.unwrap_or_else(|| Err(io::Error::other("the operation was canceled")))
     }
 
-    fn reply(&self, message: &impl serde::Serialize) -> io::Result<()> {
-        self.output.blocking_send(proto::encoding::encode(message).into()).map_err(io::Error::other)
+    fn reply(&self, reply: Reply) -> io::Result<()> {
+        self.output.blocking_send(reply).map_err(io::Error::other)
     }
 }
 
-/// Writes to standard output.
+/// Sends the archive of an export.
 impl Write for &Work {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
-        self.output.blocking_send(Bytes::copy_from_slice(chunk)).map_err(io::Error::other)?;
+        self.reply(Reply::Archive(Bytes::copy_from_slice(chunk)))?;
         Ok(chunk.len())
     }
 
@@ -262,16 +272,25 @@ impl Write for &Work {
     }
 }
 
-/// Reads standard input. The second field is the rest of the latest message.
-struct Reader(Input, Bytes);
+/// Reads the archive of an import.
+struct ArchiveReader {
+    input: Inputs,
+    /// The rest of the latest message.
+    unread: Bytes,
+}
 
-impl Read for Reader {
+impl Read for ArchiveReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.1.is_empty()
-            && let Some(next) = self.0.blocking_recv()
+        while self.unread.is_empty()
+            && let Some(next) = self.input.blocking_recv()
         {
-            self.1 = next;
+            let Input::Archive(bytes) = next else { return Err(unexpected_input()) };
+            self.unread = bytes;
         }
-        (&mut self.1).reader().read(buffer)
+        (&mut self.unread).reader().read(buffer)
     }
+}
+
+fn unexpected_input() -> io::Error {
+    io::Error::other("the leader has sent input that does not belong to the operation")
 }

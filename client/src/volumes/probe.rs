@@ -6,8 +6,10 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
 
+use proto::volumes::Reply;
+
 use super::tree::{Inode, Root, at};
-use super::{Input, Work};
+use super::{Inputs, Work};
 
 /// An empty file that exists until this is dropped.
 struct Probe {
@@ -37,7 +39,7 @@ impl Drop for Probe {
 }
 
 impl Work {
-    pub(super) fn probe(&self, number: u64, mut input: Input) -> io::Result<()> {
+    pub(super) fn probe(&self, number: u64, mut input: Inputs) -> io::Result<()> {
         let mut probes = Vec::new();
         for volume in &self.request.volumes {
             if let Some(root) = self.locate(volume)?.existing()? {
@@ -45,7 +47,7 @@ impl Work {
             }
         }
 
-        self.reply(&())?;
+        self.reply(Reply::ProbePlaced)?;
         while input.blocking_recv().is_some() {}
         Ok(())
     }

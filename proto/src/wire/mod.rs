@@ -7,6 +7,7 @@ pub mod agent;
 pub mod job;
 pub mod monitored;
 pub mod status;
+pub mod volumes;
 
 /// Maximum size of a gRPC message of the control API.
 pub const MESSAGE_BYTES: usize = 8 << 20;

@@ -1,13 +1,12 @@
 //! Sends requests about the data of volumes to agents.
 
 use bytes::Bytes;
-use proto::encoding;
 use proto::error::{Error, Kind};
 use proto::ids::NodeId;
 use proto::model::Volume;
-use proto::volumes::{Operation, Request};
+use proto::volumes::{FromReply, Input, Operation, Reply, Request};
 use proto::wire::v1::{self, exec_end, exec_input, exec_output};
-use serde::de::DeserializeOwned;
+use proto::wire::volumes::{input_to_wire, reply_from_wire, request_to_wire};
 use server_core::state::State;
 use tokio::sync::mpsc;
 
@@ -29,9 +28,13 @@ pub struct Agents {
 /// A request that an agent is working on. Dropping it cancels the work.
 pub struct Running {
     node: String,
-    pub(super) input: mpsc::Sender<Result<v1::ExecInput, tonic::Status>>,
+    pub(super) input: InputSender,
     output: mpsc::Receiver<v1::ExecOutput>,
 }
+
+/// Sends the input of a running request.
+#[derive(Clone)]
+pub(super) struct InputSender(mpsc::Sender<Result<v1::ExecInput, tonic::Status>>);
 
 impl Agents {
     #[must_use]
@@ -52,12 +55,12 @@ impl Agents {
             operation,
             transfer: self.transfer,
         };
-        let volumes = encoding::encode(&request).into();
+        let volumes = Some(request_to_wire(request));
         self.open(node, v1::OpenExec { volumes, ..Default::default() }).await
     }
 
     /// Runs an operation that has one reply.
-    pub async fn ask<T: DeserializeOwned>(
+    pub async fn ask<T: FromReply>(
         &self,
         node: NodeId,
         volumes: &[Volume],
@@ -74,7 +77,7 @@ impl Agents {
     pub(super) async fn open(&self, node: NodeId, request: v1::OpenExec) -> Result<Running, Error> {
         let request = v1::OpenExec { requester: Some(self.requester.clone()), ..request };
         let ExecChannels { input, output } = self.hub.open_exec(node, request).await?;
-        Ok(Running { node: self.name(node), input, output })
+        Ok(Running { node: self.name(node), input: InputSender(input), output })
     }
 
     /// Waits until the state has what `find` looks for.
@@ -96,13 +99,15 @@ impl Agents {
 }
 
 impl Running {
-    /// Returns the next output, or `None` if the request has succeeded. Cancel safe.
+    /// Returns the next reply, or `None` if the request has succeeded. Cancel safe.
     ///
     /// # Errors
     /// `refused` if the agent reports a failure, and `unavailable` if its work was interrupted.
-    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+    pub(super) async fn next(&mut self) -> Result<Option<Reply>, Error> {
         let end = match self.output.recv().await.and_then(|output| output.kind) {
-            Some(exec_output::Kind::Stdout(bytes)) => return Ok(Some(bytes)),
+            Some(exec_output::Kind::Volume(reply)) => {
+                return reply_from_wire(reply).map(Some).map_err(|error| self.bad_reply(&error.to_string()));
+            }
             Some(exec_output::Kind::End(end)) => end.kind,
             _ => None,
         };
@@ -115,22 +120,37 @@ impl Running {
         Err(Error::new(kind, format!("on {}: {message}", self.node)))
     }
 
-    pub(super) async fn reply<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
-        let reply = encoding::decode(&self.next().await?.unwrap_or_default());
-        reply.map_err(|error| Error::internal(format!("cannot decode the reply of {}: {error}", self.node)))
+    /// Returns the next reply, which must have this type. Cancel safe.
+    pub(super) async fn reply<T: FromReply>(&mut self) -> Result<T, Error> {
+        let reply = self.next().await?;
+        reply.and_then(T::from_reply).ok_or_else(|| self.bad_reply("it is missing or has another type"))
     }
 
-    /// Ends standard input, and waits until the agent has finished.
+    /// Returns the next part of an export, or `None` after the last one.
+    pub(super) async fn archive_part(&mut self) -> Result<Option<Bytes>, Error> {
+        match self.next().await? {
+            Some(Reply::Archive(bytes)) => Ok(Some(bytes)),
+            Some(_) => Err(self.bad_reply("it is not a part of an archive")),
+            None => Ok(None),
+        }
+    }
+
+    /// Ends the input, and waits until the agent has finished.
     pub(super) async fn close(mut self) -> Result<(), Error> {
-        let kind = Some(exec_input::Kind::StdinEnd(v1::StdinEnd {}));
-        // If the connection is gone, `next` reports that.
-        self.input.send(Ok(v1::ExecInput { kind })).await.ok();
+        self.input.send(Input::End).await;
         self.next().await.map(drop)
     }
 
-    /// If this fails, [`Self::next`] has the cause.
-    pub(super) async fn send(&self, message: &impl serde::Serialize) {
-        let kind = Some(exec_input::Kind::Stdin(encoding::encode(message).into()));
-        self.input.send(Ok(v1::ExecInput { kind })).await.ok();
+    fn bad_reply(&self, problem: &str) -> Error {
+        Error::internal(format!("cannot decode the reply of {}: {problem}", self.node))
+    }
+}
+
+impl InputSender {
+    /// Waits while the queue to the agent is full.
+    pub(super) async fn send(&self, input: Input) {
+        let kind = Some(exec_input::Kind::Volume(input_to_wire(input)));
+        // If the connection is gone, `Running::next` reports the cause.
+        self.0.send(Ok(v1::ExecInput { kind })).await.ok();
     }
 }

@@ -4,7 +4,7 @@ use std::slice::from_ref;
 
 use proto::error::{Error, Kind};
 use proto::model::{DataIds, Volume};
-use proto::volumes::{Inspection, Operation};
+use proto::volumes::{Input, Inspection, Operation};
 use proto::wire::v1::{self, exec_end, exec_input, exec_output};
 use server_core::state::volumes::{Step, Writer};
 use tokio::sync::mpsc;
@@ -79,7 +79,7 @@ impl Driver {
             let export = Operation::Export { is_stopped: stop };
             let mut agent = self.agents.start(self.transfer.to, from_ref(volume), export).await?;
             client.send(exec_output::Kind::Started(v1::ExecStarted {})).await;
-            while let Some(bytes) = agent.next().await? {
+            while let Some(bytes) = agent.archive_part().await? {
                 client.send(exec_output::Kind::Stdout(bytes)).await;
             }
             Ok(())
@@ -133,11 +133,13 @@ impl Driver {
         let input = agent.input.clone();
         let forward = async {
             while let Some(Ok(message)) = client.input.recv().await {
-                input.send(Ok(message)).await.ok();
+                match message.kind {
+                    Some(exec_input::Kind::Stdin(bytes)) => input.send(Input::Archive(bytes)).await,
+                    _ => input.send(Input::End).await,
+                }
             }
             // The agent then finds the archive truncated, and reports that it has changed nothing.
-            let kind = Some(exec_input::Kind::StdinEnd(v1::StdinEnd {}));
-            input.send(Ok(v1::ExecInput { kind })).await.ok();
+            input.send(Input::End).await;
             std::future::pending().await
         };
         let result = tokio::select! {

@@ -8,8 +8,7 @@ use futures::future::join_all;
 use proto::error::Error;
 use proto::ids::{JobKey, NodeId, random_u64};
 use proto::model::{DataContent, DataIds, DataState, Volume};
-use proto::volumes::Operation;
-use serde::de::DeserializeOwned;
+use proto::volumes::{FromReply, Operation};
 use server_core::state::State;
 use server_core::state::volumes::UnboundVolume;
 
@@ -107,7 +106,8 @@ impl Agents {
         probe.reply::<()>().await?;
 
         let searches = places.iter().map(|((other, namespace), used)| async move {
-            match self.in_namespace(namespace).look(*other, used, Operation::FindProbe(number)).await {
+            match self.in_namespace(namespace).look::<bool>(*other, used, Operation::FindProbe(number)).await
+            {
                 Ok(true) => Err(self.shared_error(node, volumes, *other)),
                 Err(error) if used.iter().any(has_same_name) => Err(error),
                 // One hung node must not block the work on unrelated volumes.
@@ -127,7 +127,7 @@ impl Agents {
             .hint("if all nodes share that directory, set `shared: true` on the volume")
     }
 
-    async fn look<T: DeserializeOwned>(
+    async fn look<T: FromReply>(
         &self,
         node: NodeId,
         volumes: &[Volume],

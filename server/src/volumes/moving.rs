@@ -7,7 +7,7 @@ use proto::error::{Error, Kind};
 use proto::ids::{NodeId, random_u64};
 use proto::model::{DataFlag, DataIds, Group, Liveness, Volume, VolumeSource};
 use proto::text::size;
-use proto::volumes::{Inspection, Operation, Pass, Progress, Ticket};
+use proto::volumes::{Input, Inspection, Operation, Pass, Progress, Ticket};
 use proto::wire::v1;
 use server_core::scheduler::{check_target, choose_target};
 use server_core::state::volumes::{Phase, Step, Transfer, Unbound};
@@ -94,7 +94,7 @@ impl Driver {
         let send = Operation::Send { to: transfer.to, port: receiver.reply().await?, ticket };
         let mut ends =
             Ends { sender: self.agents.start(transfer.from, &transfer.volumes, send).await?, receiver };
-        ends.sender.send(&Pass::Live).await;
+        ends.sender.input.send(Input::Pass(Pass::Live)).await;
         while let Progress::Read(bytes) = ends.progress().await? {
             self.advance(Phase::Copying, format!("copied {} of {total} to {to}", size(bytes))).await?;
         }
@@ -203,14 +203,14 @@ impl Driver {
 
 impl Ends {
     async fn pass(&mut self, pass: Pass) -> Result<(), Error> {
-        self.sender.send(&pass).await;
+        self.sender.input.send(Input::Pass(pass)).await;
         while self.progress().await? != Progress::PassDone {}
         Ok(())
     }
 
     async fn progress(&mut self) -> Result<Progress, Error> {
         let (result, other) = tokio::select! {
-            result = self.sender.reply() => (result, &mut self.receiver),
+            result = self.sender.reply::<Progress>() => (result, &mut self.receiver),
             Err(error) = self.receiver.next() => (Err(error), &mut self.sender),
         };
         if result.as_ref().is_err_and(|error| error.kind == Kind::Unavailable)

@@ -100,8 +100,8 @@ async fn run(
     down: &mut Streaming<ExecInput>,
     up: &OutputSender,
 ) -> Result<exec_end::Kind, exec_end::Kind> {
-    if !request.volumes.is_empty() {
-        return volumes::run(ops, &request.volumes, down, up).await;
+    if let Some(volume_request) = request.volumes {
+        return volumes::run(ops, volume_request, down, up).await;
     }
     if request.one_off.as_ref().is_some_and(|task| task.prepare_only) {
         return one_off::prepare(ops, request).await;
@@ -283,8 +283,8 @@ async fn forward_input(
                 }
                 continue;
             }
-            // A message kind that a newer server has added.
-            None => continue,
+            // Input that is not for a command, or a message kind that a newer server has added.
+            Some(exec_input::Kind::Volume(_)) | None => continue,
         };
         if written.is_err() {
             // The command has closed its input but may keep running.

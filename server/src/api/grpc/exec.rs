@@ -71,6 +71,10 @@ async fn forward_input(mut inbound: Streaming<v1::ExecRequest>, input: Input) {
             }
             Err(_) => return,
         };
+        // Only servers send this input, and the size limit below does not cover it.
+        if matches!(&message.kind, Some(exec_input::Kind::Volume(_))) {
+            continue;
+        }
         if matches!(&message.kind, Some(exec_input::Kind::Stdin(data)) if data.len() > EXEC_INPUT_BYTES) {
             let message = format!("an input message must not exceed {EXEC_INPUT_BYTES} bytes");
             input.send(Err(Status::invalid_argument(message))).await.ok();
