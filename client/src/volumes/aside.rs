@@ -16,7 +16,7 @@ use proto::text::size;
 use tokio_util::sync::CancellationToken;
 
 use super::tree::{
-    BLOCK, Inode, Root, Writer, at, available, check_canceled, is_sparse, read_block, write_block,
+    BLOCK, Inode, Root, Writer, at, available, check_canceled, is_sparse, read_block, used_bytes, write_block,
 };
 use crate::node::data_mark;
 
@@ -36,7 +36,7 @@ pub(super) struct Aside {
 }
 
 impl Aside {
-    /// `path` is absolute, and has no symbolic links.
+    /// Creates `.minijob-old` if it is missing. `path` is absolute, and has no symbolic links.
     pub(super) fn beside(path: &Path, tag: &str) -> io::Result<Self> {
         if tag.contains('/') {
             return Err(ErrorKind::InvalidInput.into());
@@ -57,16 +57,17 @@ impl Aside {
             let partial = ensure_dir(&dir, PARTIAL)?;
             copy_identity(&volume, &partial)?;
             if is_same_mount(&volume, &dir) {
-                rename(&dir, PARTIAL, SPLIT)?;
+                record_step(&dir, PARTIAL, SPLIT)?;
             } else {
                 check_space(root, &dir, cancel)?;
                 copy_tree(root, &self.root(PARTIAL)?, cancel)?;
-                rename(&dir, PARTIAL, COMPLETE)?;
+                record_step(&dir, PARTIAL, COMPLETE)?;
             }
         }
+
         if let Some(split) = find(&dir, SPLIT)? {
             move_entries(&volume, &split)?;
-            rename(&dir, SPLIT, COMPLETE)?;
+            record_step(&dir, SPLIT, COMPLETE)?;
         }
 
         if find(&dir, EMPTIED)?.is_none() {
@@ -75,7 +76,9 @@ impl Aside {
             volume.sync_file_system()?;
             File::create_new(dir.path().join(EMPTIED))?.sync_all()?;
         }
-        Ok(!dir.child(COMPLETE.as_ref())?.names(true)?.is_empty())
+
+        let old_data = dir.child(COMPLETE.as_ref())?.data_names()?;
+        Ok(!old_data.is_empty())
     }
 
     /// Returns a volume to its state before [`Self::take`].
@@ -91,18 +94,19 @@ impl Aside {
         if let Some(complete) = find(&dir, COMPLETE)? {
             volume.clear()?;
             if is_same_mount(&volume, &dir) {
-                rename(&dir, COMPLETE, SPLIT)?;
+                record_step(&dir, COMPLETE, SPLIT)?;
             } else {
                 self.copy_to(&root, cancel)?;
                 copy_identity(&complete, &volume)?;
                 volume.sync_file_system()?;
-                rename(&dir, COMPLETE, PARTIAL)?;
+                record_step(&dir, COMPLETE, PARTIAL)?;
             }
         }
+
         if let Some(split) = find(&dir, SPLIT)? {
             move_entries(&split, &volume)?;
             copy_identity(&split, &volume)?;
-            rename(&dir, SPLIT, PARTIAL)?;
+            record_step(&dir, SPLIT, PARTIAL)?;
         }
         self.remove()
     }
@@ -117,7 +121,7 @@ impl Aside {
         if let Some(dir) = self.old_copies.find(&self.name)?
             && find(&dir, COMPLETE)?.is_some()
         {
-            rename(&dir, COMPLETE, PARTIAL)?;
+            record_step(&dir, COMPLETE, PARTIAL)?;
         }
         remove_tree(&self.old_copies.path().join(&self.name))
     }
@@ -127,6 +131,7 @@ impl Aside {
     }
 }
 
+/// Returns whether an error of [`Aside::beside`] means that the place for old copies cannot be created.
 pub(super) fn is_inaccessible(error: &io::Error) -> bool {
     use ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem, StorageFull};
     matches!(error.kind(), NotFound | PermissionDenied | ReadOnlyFilesystem | StorageFull)
@@ -143,8 +148,8 @@ fn ensure_dir(parent: &Inode, name: impl AsRef<Path>) -> io::Result<Inode> {
     }
 }
 
-/// Records a step once all earlier changes are on the disk.
-fn rename(dir: &Inode, from: &str, to: &str) -> io::Result<()> {
+/// Renames a subdirectory once all earlier changes are on the disk.
+fn record_step(dir: &Inode, from: &str, to: &str) -> io::Result<()> {
     dir.sync_file_system()?;
     fs::rename(dir.path().join(from), dir.path().join(to))?;
     File::open(dir.path())?.sync_all()
@@ -158,7 +163,7 @@ fn is_same_mount(one: &Inode, other: &Inode) -> bool {
 }
 
 fn move_entries(from: &Inode, to: &Inode) -> io::Result<()> {
-    for name in from.names(true)? {
+    for name in from.data_names()? {
         fs::rename(from.path().join(&name), to.path().join(&name)).map_err(at(&name))?;
     }
     Ok(())
@@ -173,7 +178,7 @@ fn copy_identity(from: &Inode, to: &Inode) -> io::Result<()> {
 fn check_space(volume: &Root, target: &Inode, cancel: &CancellationToken) -> io::Result<()> {
     let mut needed = 0;
     volume.walk(cancel, |_, _, meta| {
-        needed += std::os::unix::fs::MetadataExt::blocks(meta) * 512;
+        needed += used_bytes(meta);
         Ok(())
     })?;
 
@@ -191,7 +196,7 @@ fn check_space(volume: &Root, target: &Inode, cancel: &CancellationToken) -> io:
 
 fn copy_tree(from: &Root, to: &Root, cancel: &CancellationToken) -> io::Result<()> {
     to.inode()?.clear()?;
-    let mut writer = Writer::new(to, false);
+    let mut writer = Writer::new(to);
     let mut buffer = vec![0; BLOCK];
 
     from.walk(cancel, |entry, inode, meta| {

@@ -60,48 +60,61 @@ pub(super) struct Sender {
     hasher: RandomState,
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct PassOptions<'c> {
+    /// No pass follows, so later changes need not be detectable.
+    pub(super) is_last: bool,
+    pub(super) cancel: &'c CancellationToken,
+}
+
 impl Sender {
     /// Runs one pass. `progress` receives the length of each block that was read.
     pub(super) fn send(
         &mut self,
         root: &Root,
         link: &mut (impl Read + Write),
-        (is_last, cancel): (bool, &CancellationToken),
+        options: PassOptions<'_>,
         progress: &mut impl FnMut(usize),
     ) -> io::Result<()> {
-        let (inode, started) = (root.inode()?, (proto::time::now().0 / 1000).cast_signed());
-        if !is_last {
+        let inode = root.inode()?;
+        let started_seconds = (proto::time::now().0 / 1000).cast_signed();
+        if !options.is_last {
             // A write through `mmap` updates the file's times only if the page is clean.
             inode.sync_file_system()?;
         }
+
+        // The sync has not cleaned the pages of tmpfs, or those of a file system that is mounted below the root.
         let has_writeback =
             rustix::fs::statfs(inode.path())?.f_type != libc::TMPFS_MAGIC as rustix::fs::FsWord;
-        let (device, before, mut buffer) =
-            (inode.metadata()?.dev(), std::mem::take(&mut self.settled), vec![0; BLOCK]);
-        root.walk(cancel, |entry, inode, meta| {
+        let synced_device = inode.metadata()?.dev();
+        let settled_before = std::mem::take(&mut self.settled);
+        let mut buffer = vec![0; BLOCK];
+
+        root.walk(options.cancel, |entry, inode, meta| {
             let Kind::File(_) = entry.kind else { return send(link, &TreeMessage::Entry(entry)) };
             let fingerprint =
                 self.hasher.hash_one((&entry.path, meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec()));
+
+            let is_synced = has_writeback && meta.dev() == synced_device;
             // Two changes within one tick of the file system's clock have the same time.
-            if has_writeback
-                && meta.dev() == device
-                && meta.ctime() + 1 < started
-                && self.settled.len() < MAX_SETTLED
-            {
+            let is_old = meta.ctime() + 1 < started_seconds;
+            if is_synced && is_old && self.settled.len() < MAX_SETTLED {
                 self.settled.insert(fingerprint);
             }
-            if before.contains(&fingerprint) {
+
+            if settled_before.contains(&fingerprint) {
                 return send(link, &TreeMessage::Unchanged(entry.path));
             }
             send(link, &TreeMessage::Entry(entry))?;
-            send_file((&File::open(inode.path())?, meta), link, &mut buffer, progress)
+            send_file(&File::open(inode.path())?, meta, link, &mut buffer, progress)
         })?;
         send(link, &TreeMessage::End)
     }
 }
 
 fn send_file(
-    (file, meta): (&File, &Metadata),
+    file: &File,
+    meta: &Metadata,
     link: &mut (impl Read + Write),
     buffer: &mut [u8],
     progress: &mut impl FnMut(usize),
@@ -113,13 +126,17 @@ fn send_file(
             send(link, &FileMessage::Compare { offset })?;
             link.flush()?;
         }
+
         let block = block_at(buffer, offset, meta.len());
         let own = read_checksum(file, offset, block)?;
-        progress(own.map_or(0, |_| block.len()));
+        let is_hole = own.is_none();
+        progress(if is_hole { 0 } else { block.len() });
         if compares && receive::<Checksum>(link)? == own {
             continue;
         }
-        if own.is_none() {
+
+        if is_hole {
+            // Nothing was read, so the buffer still has an earlier block.
             block.fill(0);
         }
         let checksum = own.or_else(|| checksum(block));
@@ -129,12 +146,15 @@ fn send_file(
     send(link, &FileMessage::End)
 }
 
+/// Receives one pass, and deletes the files that the sender has not named.
 pub(super) fn receive_tree(
     root: &Root,
     link: &mut (impl Read + Write),
     missing_grant: Option<&str>,
 ) -> io::Result<()> {
-    let (mut writer, mut buffer) = (Writer::new(root, true), vec![0; BLOCK]);
+    let mut writer = Writer::mirroring(root);
+    let mut buffer = vec![0; BLOCK];
+
     loop {
         match receive(link)? {
             TreeMessage::Entry(entry) => {
@@ -142,7 +162,9 @@ pub(super) fn receive_tree(
                 entry.check_allowed(missing_grant).map_err(&context)?;
                 writer.put(entry, |file| receive_file(file, link, &mut buffer)).map_err(context)?;
             }
-            TreeMessage::Unchanged(path) => drop(writer.keep(&path)?),
+            TreeMessage::Unchanged(path) => {
+                writer.keep(&path)?;
+            }
             TreeMessage::End => return writer.finish(),
         }
     }
@@ -156,8 +178,10 @@ fn receive_file(file: &File, link: &mut (impl Read + Write), buffer: &mut [u8]) 
                 for offset in (offset..size).step_by(BLOCK).take(WINDOW) {
                     let own = read_checksum(file, offset, block_at(buffer, offset, size))?;
                     send(link, &own)?;
-                    // Both nodes then read at the same time.
-                    own.map_or(Ok(()), |_| link.flush())?;
+                    if own.is_some() {
+                        // Both nodes then read at the same time.
+                        link.flush()?;
+                    }
                 }
                 link.flush()?;
             }
@@ -179,19 +203,22 @@ pub(super) fn digest(root: &Root, cancel: &CancellationToken) -> io::Result<[u8;
     let mut hasher = blake3::Hasher::new();
     root.walk(cancel, |mut entry, _, _| {
         // Some file systems store only seconds.
-        entry.modified.1 = 0;
+        let (seconds, _) = entry.modified;
+        entry.modified = (seconds, 0);
         hasher.update(&encoding::encode(&entry));
         Ok(())
     })?;
     Ok(hasher.finalize().into())
 }
 
+/// Shortens `buffer` to the length of the block at `offset` in a file of `size` bytes.
 fn block_at(buffer: &mut [u8], offset: u64, size: u64) -> &mut [u8] {
     &mut buffer[..size.saturating_sub(offset).min(BLOCK as u64) as usize]
 }
 
 fn read_checksum(file: &File, offset: u64, block: &mut [u8]) -> io::Result<Checksum> {
-    Ok(if read_block(file, offset, block)? { checksum(block) } else { None })
+    let has_data = read_block(file, offset, block)?;
+    Ok(if has_data { checksum(block) } else { None })
 }
 
 fn checksum(block: &[u8]) -> Checksum {

@@ -23,11 +23,13 @@ use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use self::place::Writers;
 use crate::runner::allocs::manager;
 use crate::runner::tasks::data::Location;
 use crate::runner::tasks::node_settings::NodeSettings;
 use crate::runner::tasks::perform::Context;
 
+/// The maximum size of one part of an exported archive.
 const CHUNK_BYTES: usize = 64 << 10;
 /// How long a writer waits for an earlier one, whose leader may have died without closing the connection.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,6 +37,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 const MEASURE_WAIT: Duration = Duration::from_millis(1500);
 /// A size is reused for this many times as long as it took to measure.
 const SIZE_REUSE_FACTOR: u32 = 50;
+/// The cache of sizes is emptied when it has this many entries.
 const MAX_SIZES: usize = 10_000;
 
 /// The channel closes at the end of the input, so it never has an [`Input::End`].
@@ -48,9 +51,16 @@ pub struct Volumes {
     stop: CancellationToken,
     /// Admits one writer for each volume name.
     locks: Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
-    /// The bytes of each volume name, and when they must be measured again.
-    sizes: Mutex<BTreeMap<String, (Option<u64>, Instant)>>,
+    /// By the name of the volume.
+    sizes: Mutex<BTreeMap<String, Measurement>>,
+    /// Admits one measuring thread at a time.
     measuring: Arc<Mutex<()>>,
+}
+
+struct Measurement {
+    /// `None` if the volume could not be inspected.
+    bytes: Option<u64>,
+    expires_at: Instant,
 }
 
 #[derive(Debug)]
@@ -61,7 +71,7 @@ pub enum Failure {
     Interrupted(io::Error),
 }
 
-/// One request. All its methods block.
+/// One request. Its methods block, unless they are async.
 struct Work {
     node: Arc<Volumes>,
     request: Request,
@@ -88,8 +98,15 @@ impl Volumes {
         credentials: Option<Credentials>,
         stop: CancellationToken,
     ) -> Self {
-        let (locks, sizes, measuring) = Default::default();
-        Self { tasks, manager, tls: credentials.map(PeerTls::new), stop, locks, sizes, measuring }
+        Self {
+            tasks,
+            manager,
+            tls: credentials.map(PeerTls::new),
+            stop,
+            locks: Mutex::default(),
+            sizes: Mutex::default(),
+            measuring: Arc::default(),
+        }
     }
 
     /// Runs a request. Dropping the future cancels it.
@@ -103,35 +120,47 @@ impl Volumes {
         output: mpsc::Sender<Reply>,
     ) -> Result<(), Failure> {
         let settings = self.tasks.settings.borrow().for_namespace(&request.namespace);
-        let (runtime, cancel) = (tokio::runtime::Handle::current(), self.stop.child_token());
+        let runtime = tokio::runtime::Handle::current();
+        let cancel = self.stop.child_token();
         let work = Work { node: self.clone(), request, settings, runtime, cancel: cancel.clone(), output };
+
         if matches!(work.request.operation, Operation::Measure) {
             return self.report_sizes(work, input).await;
         }
+
         let _cancel_on_drop = cancel.drop_guard();
         work.spawn(input, ()).await
     }
 
     /// Replies with the known sizes. A slow measurement goes on, for the sake of a later request.
     async fn report_sizes(&self, mut work: Work, input: Inputs) -> Result<(), Failure> {
-        let (volumes, output) =
-            (work.request.volumes.clone(), std::mem::replace(&mut work.output, mpsc::channel(1).0));
+        let volumes = work.request.volumes.clone();
+        // The request ends when its last sender is dropped, so the thread must not keep one.
+        let output = std::mem::replace(&mut work.output, mpsc::channel(1).0);
+
         let measure = async { work.spawn(input, self.measuring.clone().lock_owned().await).await };
+        // After a timeout or a failure, the reply has the earlier sizes.
         timeout(MEASURE_WAIT, measure).await.ok();
+
         let known = self.sizes.lock().await;
-        let sizes: Vec<_> = volumes.iter().map(|it| known.get(it.source.name())?.0).collect();
+        let sizes: Vec<_> = volumes.iter().map(|volume| known.get(volume.source.name())?.bytes).collect();
         drop(known);
-        Ok(output.send(Reply::Sizes(sizes)).await.map_err(io::Error::other)?)
+
+        output.send(Reply::Sizes(sizes)).await.map_err(io::Error::other)?;
+        Ok(())
     }
 }
 
 impl Work {
     /// Runs the request on a new thread, which owns `guard`.
     async fn spawn(self, input: Inputs, guard: impl Send + 'static) -> Result<(), Failure> {
-        let ((done, result), tracked) = (oneshot::channel(), self.node.tasks.tracker.token());
+        let (done, result) = oneshot::channel();
+        let tracked = self.node.tasks.tracker.token();
         let span = tracing::Span::current();
+
         std::thread::Builder::new().name("volumes".into()).spawn(move || {
             let _guards = (guard, tracked);
+            // Nobody waits for the result of a canceled request.
             done.send(span.in_scope(|| self.run(input))).ok();
         })?;
         result.await.map_err(|error| Failure::Interrupted(io::Error::other(error)))?
@@ -139,22 +168,11 @@ impl Work {
 
     fn run(&self, input: Inputs) -> Result<(), Failure> {
         let Request { volumes, operation, .. } = &self.request;
-        let writes = matches!(
-            operation,
-            Operation::Remove
-                | Operation::Receive(_)
-                | Operation::Import
-                | Operation::SetAside(_)
-                | Operation::PutBack(_)
-                | Operation::CopyBack(_)
-        );
-        let _locks = writes.then(|| self.wait(self.lock())).transpose()?;
-        // A writer that has prevented `SetAside` must not prevent the `PutBack` that then has nothing to do.
-        let must_be_unused = writes && !matches!(operation, Operation::PutBack(_));
-        if must_be_unused || matches!(operation, Operation::Export { is_stopped: true }) {
-            self.check_unused(true)?;
+        let _locks = if changes_data(operation) { self.wait(self.lock())? } else { Vec::new() };
+        if needs_unused_volumes(operation) {
+            self.check_unused(Writers::All)?;
         }
-        let only = || volumes.first().ok_or(io::Error::from(io::ErrorKind::InvalidInput));
+
         match *operation {
             Operation::Measure => self.measure(),
             Operation::Inspect => self.reply_for_each(Reply::Inspections, |volume| self.inspect(volume))?,
@@ -167,37 +185,60 @@ impl Work {
             }
             Operation::Probe(number) => self.probe(number, input)?,
             Operation::FindProbe(number) => self.reply(Reply::ProbeFound(self.finds_probe(number)?))?,
-            Operation::SetAside(ref tag) => self.reply_for_each(Reply::Answers, |volume| {
-                let root = self.create(volume)?;
-                self.aside(volume, tag)?.take(&root, &self.cancel)
-            })?,
+            Operation::SetAside(ref tag) => {
+                self.reply_for_each(Reply::Answers, |volume| self.set_aside(volume, tag))?
+            }
             Operation::PutBack(ref tag) => {
                 volumes.iter().try_for_each(|volume| self.put_back(volume, tag))?
             }
-            Operation::CopyBack(ref tag) => {
-                self.aside(only()?, tag)?.copy_to(&self.create(only()?)?, &self.cancel)?
-            }
+            Operation::CopyBack(ref tag) => self.copy_back(tag)?,
             Operation::RemoveAside(ref tag) => {
                 volumes.iter().try_for_each(|volume| self.aside(volume, tag)?.remove())?
             }
-            Operation::Create => volumes.iter().try_for_each(|it| self.create(it).map(drop))?,
-            Operation::Remove => volumes.iter().try_for_each(|it| self.remove(it))?,
+            Operation::Create => volumes.iter().try_for_each(|volume| self.create(volume).map(drop))?,
+            Operation::Remove => volumes.iter().try_for_each(|volume| self.remove(volume))?,
             Operation::Receive(ticket) => self.receive(ticket)?,
-            Operation::Send { to, port, ticket } => self.send((to, port), ticket, input)?,
-            Operation::Export { .. } => {
-                let root = self.locate(only()?)?.existing()?;
-                let root = root.ok_or_else(|| io::Error::other("the volume does not exist"))?;
-                archive::export(&root, &mut BufWriter::with_capacity(CHUNK_BYTES, self), &self.cancel)?;
-            }
-            Operation::Import => {
-                let grant = self.missing_grant();
-                let (root, input) = (self.create(only()?)?, ArchiveReader { input, unread: Bytes::new() });
-                let staged = archive::Staged::unpack(&root, input, grant.as_deref(), &self.cancel)?;
-                self.check_unused(true)?;
-                staged.commit().map_err(Failure::Interrupted)?;
-            }
+            Operation::Send { to, port, ticket } => self.send(to, port, ticket, input)?,
+            Operation::Export { .. } => self.export()?,
+            Operation::Import => self.import(input)?,
         }
         Ok(())
+    }
+
+    /// Returns whether the volume had data.
+    fn set_aside(&self, volume: &Volume, tag: &str) -> io::Result<bool> {
+        let root = self.create(volume)?;
+        self.aside(volume, tag)?.take(&root, &self.cancel)
+    }
+
+    fn copy_back(&self, tag: &str) -> io::Result<()> {
+        let volume = self.only_volume()?;
+        let aside = self.aside(volume, tag)?;
+        let root = self.create(volume)?;
+        aside.copy_to(&root, &self.cancel)
+    }
+
+    fn export(&self) -> io::Result<()> {
+        let Some(root) = self.locate(self.only_volume()?)?.existing()? else {
+            return Err(io::Error::other("the volume does not exist"));
+        };
+        let mut output = BufWriter::with_capacity(CHUNK_BYTES, self);
+        archive::export(&root, &mut output, &self.cancel)
+    }
+
+    fn import(&self, input: Inputs) -> Result<(), Failure> {
+        let grant = self.missing_grant();
+        let root = self.create(self.only_volume()?)?;
+        let reader = ArchiveReader { input, unread: Bytes::new() };
+        let staged = archive::Staged::unpack(&root, reader, grant.as_deref(), &self.cancel)?;
+
+        // A writer may have started during the upload.
+        self.check_unused(Writers::All)?;
+        staged.commit().map_err(Failure::Interrupted)
+    }
+
+    fn only_volume(&self) -> io::Result<&Volume> {
+        self.request.volumes.first().ok_or(io::Error::from(io::ErrorKind::InvalidInput))
     }
 
     fn reply_for_each<T>(
@@ -215,32 +256,42 @@ impl Work {
 
     /// Returns the setting that privileged files would need, or `None` if the namespace has it.
     fn missing_grant(&self) -> Option<String> {
-        (!self.settings.users.allow_root).then(|| Permission::Root.setting(&self.request.namespace))
+        if self.settings.users.allow_root {
+            return None;
+        }
+        Some(Permission::Root.setting(&self.request.namespace))
     }
 
+    /// Updates the expired entries in the cache of sizes.
     fn measure(&self) {
         for volume in &self.request.volumes {
-            let (name, started) = (volume.source.name(), Instant::now());
-            if self.node.sizes.blocking_lock().get(name).is_some_and(|(_, until)| *until > started) {
+            let name = volume.source.name();
+            let started = Instant::now();
+            if self.node.sizes.blocking_lock().get(name).is_some_and(|known| known.expires_at > started) {
                 continue;
             }
-            let bytes = self.inspect(volume).ok().map(|it| it.bytes);
+
+            let bytes = self.inspect(volume).ok().map(|inspection| inspection.bytes);
+
             let mut sizes = self.node.sizes.blocking_lock();
             if sizes.len() >= MAX_SIZES {
                 sizes.clear();
             }
-            sizes.insert(name.to_owned(), (bytes, started + started.elapsed() * SIZE_REUSE_FACTOR));
+            let expires_at = started + started.elapsed() * SIZE_REUSE_FACTOR;
+            sizes.insert(name.to_owned(), Measurement { bytes, expires_at });
         }
     }
 
+    /// Locks the volumes in the order of their names, so that two requests cannot deadlock.
     async fn lock(&self) -> io::Result<Vec<OwnedMutexGuard<()>>> {
         let mut guards = Vec::new();
-        for name in BTreeSet::from_iter(self.request.volumes.iter().map(|it| it.source.name())) {
+        for name in BTreeSet::from_iter(self.request.volumes.iter().map(|volume| volume.source.name())) {
             let mut locks = self.node.locks.lock().await;
             locks.retain(|_, lock| lock.strong_count() > 0);
             let lock = locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
             locks.insert(name.to_owned(), Arc::downgrade(&lock));
             drop(locks);
+
             let guard = timeout(LOCK_TIMEOUT, lock.lock_owned()).await;
             let busy = |_| io::Error::other(format!("another command is still writing to {name}"));
             guards.push(guard.map_err(busy)?);
@@ -256,6 +307,28 @@ impl Work {
 
     fn reply(&self, reply: Reply) -> io::Result<()> {
         self.output.blocking_send(reply).map_err(io::Error::other)
+    }
+}
+
+/// Returns whether the operation deletes or replaces data.
+fn changes_data(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Remove
+            | Operation::Receive(_)
+            | Operation::Import
+            | Operation::SetAside(_)
+            | Operation::PutBack(_)
+            | Operation::CopyBack(_)
+    )
+}
+
+fn needs_unused_volumes(operation: &Operation) -> bool {
+    match operation {
+        // A writer that has prevented `SetAside` must not prevent the `PutBack` that then has nothing to do.
+        Operation::PutBack(_) => false,
+        Operation::Export { is_stopped } => *is_stopped,
+        _ => changes_data(operation),
     }
 }
 

@@ -11,7 +11,7 @@ use proto::volumes::{Inspection, Request};
 
 use super::Work;
 use super::aside::Aside;
-use super::tree::{Kind, Root, at, available};
+use super::tree::{Kind, Root, at, available, used_bytes};
 use crate::drivers::docker::volume_data::{VolumeData, VolumeLabels};
 use crate::runner::allocs::foreign_writers;
 use crate::runner::tasks::volumes::{check_creatable, create_dirs, declared, permitted};
@@ -23,7 +23,23 @@ pub(super) struct Place {
     pub(super) labels: VolumeLabels,
 }
 
+/// The writers that [`Work::check_unused`] looks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Writers {
+    All,
+    /// Containers outside minijob, and tasks that reach the volumes under another name. The servers know neither.
+    UnknownToServers,
+}
+
+/// Storage that a task or a container can write to.
+struct WriteAccess {
+    /// Describes the task or the container to the user.
+    writer: String,
+    storage: Storage,
+}
+
 impl Place {
+    /// Returns `None` if the volume does not exist.
     pub(super) fn existing(&self) -> io::Result<Option<Root>> {
         match Root::open(&self.path).and_then(|root| root.inode().map(|_| root)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -33,9 +49,12 @@ impl Place {
 }
 
 impl Work {
+    /// Fails if the namespace may not use the volume.
     pub(super) fn locate(&self, volume: &Volume) -> io::Result<Place> {
-        let (name, policy) = (volume.source.name(), &self.settings.volumes);
+        let name = volume.source.name();
+        let policy = &self.settings.volumes;
         let mut labels = VolumeLabels::default();
+
         let path = match &volume.source {
             VolumeSource::Host(_) => {
                 return Ok(Place { path: declared(name, name, policy).map_err(io::Error::other)?, labels });
@@ -52,6 +71,8 @@ impl Work {
             }
             VolumeSource::Path(_) | VolumeSource::Of { .. } => name.into(),
         };
+
+        // The job has chosen this path, directly or through a Docker volume that binds it.
         let path = permitted(name, &path, policy).map_err(io::Error::other)?;
         if policy.is_reserved(&path) || policy.protected.iter().any(|own| own.starts_with(&path)) {
             let message = "it has files of the system or of the agent; if the job keeps no data there, mark it `shared`";
@@ -79,7 +100,7 @@ impl Work {
             Err(error) if super::aside::is_inaccessible(&error) => return Ok(()),
             aside => aside?,
         };
-        aside.put_back(|| self.check_unused(true).and_then(|()| self.create(volume)), &self.cancel)
+        aside.put_back(|| self.check_unused(Writers::All).and_then(|()| self.create(volume)), &self.cancel)
     }
 
     pub(super) fn has_path(&self, volume: &Volume) -> bool {
@@ -87,30 +108,45 @@ impl Work {
     }
 
     pub(super) fn inspect(&self, volume: &Volume) -> io::Result<Inspection> {
-        let (place, context) = (self.locate(volume)?, at(volume.source.name()));
+        let place = self.locate(volume)?;
+        let context = at(volume.source.name());
+
+        // A missing volume would be created on the file system of its nearest parent.
         let nearest = place.path.ancestors().find(|dir| dir.exists()).ok_or(ErrorKind::NotFound)?;
-        let (device, available) = (nearest.metadata()?.dev(), available(&rustix::fs::statvfs(nearest)?));
-        let mut found = Inspection { device, available, ..Inspection::default() };
+        let mut found = Inspection {
+            device: nearest.metadata()?.dev(),
+            available: available(&rustix::fs::statvfs(nearest)?),
+            ..Inspection::default()
+        };
         let Some(root) = place.existing().map_err(&context)? else { return Ok(found) };
+
         let grant = self.missing_grant();
         let walked = root.walk(&self.cancel, |entry, _, meta| {
             if let Err(error) = entry.check_allowed(grant.as_deref()) {
                 found.forbidden.get_or_insert_with(|| at(&entry.path)(error).to_string());
             }
-            found.has_data |= !entry.path.is_empty() || matches!(entry.kind, Kind::File(1..));
-            found.bytes += if matches!(entry.kind, Kind::HardLink(_)) { 0 } else { meta.blocks() * 512 };
+
+            // The root itself is data only if it is a file with content.
+            let is_root = entry.path.is_empty();
+            found.has_data |= !is_root || matches!(entry.kind, Kind::File(1..));
+            if !matches!(entry.kind, Kind::HardLink(_)) {
+                found.bytes += used_bytes(meta);
+            }
             Ok(())
         });
-        walked.map(|()| found).map_err(context)
+        walked.map_err(context)?;
+        Ok(found)
     }
 
     /// Creates a missing Docker volume, and the missing parents of a path.
     pub(super) fn prepare(&self, volume: &Volume, labels: &VolumeLabels) -> io::Result<Root> {
         if volume.is_docker() {
+            // This checks the permissions before anything is created.
             self.locate(volume)?;
             self.wait(self.docker()?.create(volume, labels, &self.request.namespace))
                 .map_err(at(volume.source.name()))?;
         }
+
         let Place { path, .. } = self.locate(volume)?;
         if !path.exists() {
             check_creatable(&path, &path, &self.settings.volumes).map_err(io::Error::other)?;
@@ -135,6 +171,7 @@ impl Work {
             let containers = self.node.tasks.driver.containers();
             self.wait(async { containers.remove_volume(name.clone()).await.map_err(io::Error::other) })?;
         }
+
         // Docker leaves the data of a volume that binds a path.
         match root.parent.find(&root.name)? {
             Some(dir) if dir.metadata()?.is_dir() => {
@@ -145,45 +182,76 @@ impl Work {
         }
     }
 
-    /// Fails if a container outside minijob can write to the volumes, or a task that reaches them under another name.
-    /// The servers know neither. `with_tasks` includes all other tasks.
-    pub(super) fn check_unused(&self, with_tasks: bool) -> io::Result<()> {
-        let tasks = &self.node.tasks;
-        let mut writers: Vec<(String, Storage)> = Vec::new();
-        for view in self.wait(async { self.node.manager.views().await.map_err(io::Error::other) })?.values() {
-            if view.status.state.is_terminal() || (view.spec.hold && view.spec.one_off.is_some()) {
-                continue;
-            }
-            let has_same_name =
-                |it: &Volume| self.request.volumes.iter().any(|own| own.source.overlaps(&it.source));
-            let declared = view.spec.group.exclusive_volumes().filter(|it| with_tasks || !has_same_name(it));
-            let declared = declared.flat_map(|it| foreign_writers::locate(tasks, &view.spec.namespace, it));
-            let kept = foreign_writers::kept_volumes(view).into_iter().filter(|_| with_tasks);
-            let writer = format!("a task of job `{}`", view.spec.job_key());
-            writers.extend(declared.chain(kept).map(|it| (writer.clone(), it)));
-        }
-        let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        if let Some(docker) = tasks.driver.containers().foreign_containers() {
-            for container in self.wait(async { Ok(docker.running().await.unwrap_or_default()) })? {
-                let writer = format!("container {}", container.name);
-                writers.extend(container.writes.into_iter().map(|it| (writer.clone(), it)));
-            }
-        }
+    /// Fails if one of the selected writers can write to the volumes.
+    pub(super) fn check_unused(&self, selected: Writers) -> io::Result<()> {
+        let mut accesses = self.accesses_of_tasks(selected)?;
+        accesses.extend(self.accesses_of_foreign_containers()?);
+
         let Request { volumes, namespace, .. } = &self.request;
-        for own in volumes.iter().flat_map(|it| foreign_writers::locate(tasks, namespace, it)) {
-            let is_inside = |other: &Storage| match (other, &own) {
-                (Storage::Path(other), Storage::Path(own)) => real(other).starts_with(real(own)),
-                _ => *other == own,
-            };
-            if let Some((writer, _)) = writers.iter().find(|(_, it)| is_inside(it)) {
-                return Err(io::Error::other(format!("{writer} can write to {own}; stop it first")));
+        for own in
+            volumes.iter().flat_map(|volume| foreign_writers::locate(&self.node.tasks, namespace, volume))
+        {
+            if let Some(access) = accesses.iter().find(|access| is_inside(&access.storage, &own)) {
+                return Err(io::Error::other(format!("{} can write to {own}; stop it first", access.writer)));
             }
         }
         Ok(())
     }
 
+    fn accesses_of_tasks(&self, selected: Writers) -> io::Result<Vec<WriteAccess>> {
+        let views = self.wait(async { self.node.manager.views().await.map_err(io::Error::other) })?;
+        let has_same_name =
+            |volume: &Volume| self.request.volumes.iter().any(|own| own.source.overlaps(&volume.source));
+
+        let mut accesses = Vec::new();
+        for view in views.values() {
+            // A held one-off task is only prepared, and does not start.
+            if view.status.state.is_terminal() || (view.spec.hold && view.spec.one_off.is_some()) {
+                continue;
+            }
+
+            let mut storages: Vec<Storage> = Vec::new();
+            for volume in view.spec.group.exclusive_volumes() {
+                if selected == Writers::All || !has_same_name(volume) {
+                    storages.extend(foreign_writers::locate(&self.node.tasks, &view.spec.namespace, volume));
+                }
+            }
+            if selected == Writers::All {
+                storages.extend(foreign_writers::kept_volumes(view));
+            }
+
+            let writer = format!("a task of job `{}`", view.spec.job_key());
+            accesses
+                .extend(storages.into_iter().map(|storage| WriteAccess { writer: writer.clone(), storage }));
+        }
+        Ok(accesses)
+    }
+
+    /// Finds none if Docker does not answer.
+    fn accesses_of_foreign_containers(&self) -> io::Result<Vec<WriteAccess>> {
+        let mut accesses = Vec::new();
+        if let Some(docker) = self.node.tasks.driver.containers().foreign_containers() {
+            for container in self.wait(async { Ok(docker.running().await.unwrap_or_default()) })? {
+                let writer = format!("container {}", container.name);
+                let storages = container.writes.into_iter();
+                accesses.extend(storages.map(|storage| WriteAccess { writer: writer.clone(), storage }));
+            }
+        }
+        Ok(accesses)
+    }
+
     fn docker(&self) -> io::Result<VolumeData> {
         let docker = self.node.tasks.driver.containers().volume_data();
         docker.ok_or_else(|| io::Error::other("Docker is not available on this node"))
+    }
+}
+
+/// Returns whether `inner` is `outer`, or a path below it.
+fn is_inside(inner: &Storage, outer: &Storage) -> bool {
+    // A path that does not exist is compared as it is written.
+    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    match (inner, outer) {
+        (Storage::Path(inner), Storage::Path(outer)) => real(inner).starts_with(real(outer)),
+        _ => inner == outer,
     }
 }

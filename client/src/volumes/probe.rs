@@ -48,6 +48,7 @@ impl Work {
         }
 
         self.reply(Reply::ProbePlaced)?;
+        // The probes stay until the leader ends the input.
         while input.blocking_recv().is_some() {}
         Ok(())
     }

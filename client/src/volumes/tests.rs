@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::archive::{Staged, export};
 use super::aside::Aside;
-use super::mirror::{Sender, digest, receive_tree};
+use super::mirror::{PassOptions, Sender, digest, receive_tree};
 use super::tree::Root;
 use crate::node::data_mark;
 
@@ -42,10 +42,12 @@ impl Rig {
         let ((mut near, mut far), mut read) = (UnixStream::pair().unwrap(), 0);
         std::thread::scope(|scope| {
             scope.spawn(move || receive_tree(&self.root(to), &mut far, None).unwrap());
-            let sent =
-                sender.send(&self.root(from), &mut near, (true, &CancellationToken::new()), &mut |bytes| {
-                    read += bytes
-                });
+            let sent = sender.send(
+                &self.root(from),
+                &mut near,
+                PassOptions { is_last: true, cancel: &CancellationToken::new() },
+                &mut |bytes| read += bytes,
+            );
             drop(near);
             sent.unwrap();
         });

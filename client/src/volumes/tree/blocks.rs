@@ -22,9 +22,12 @@ pub(in crate::volumes) fn available(disk: &StatVfs) -> u64 {
 pub(in crate::volumes) fn read_block(file: &File, offset: u64, block: &mut [u8]) -> io::Result<bool> {
     match rustix::fs::seek(file, SeekFrom::Data(offset)) {
         Ok(data) if data >= offset + block.len() as u64 => return Ok(false),
+        // No data follows the offset.
         Err(Errno::NXIO) => return Ok(false),
+        // The block has data, or the file system cannot find holes.
         _ => {}
     }
+
     let mut filled = 0;
     while filled < block.len() {
         match file.read_at(&mut block[filled..], offset + filled as u64)? {
@@ -46,12 +49,17 @@ pub(in crate::volumes) fn write_block(
     if available(&rustix::fs::fstatvfs(file)?) < block.len() as u64 {
         return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is almost full"));
     }
+
     let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
     if !is_sparse || rustix::fs::fallocate(file, hole, offset, block.len() as u64).is_err() {
         return file.write_all_at(block, offset);
     }
-    let pages = block.chunks(PAGE).zip((offset..).step_by(PAGE));
-    pages
-        .filter(|(page, _)| **page != [0; PAGE][..page.len()])
-        .try_for_each(|(page, at)| file.write_all_at(page, at))
+
+    // The whole block is a hole now.
+    for (page, page_offset) in block.chunks(PAGE).zip((offset..).step_by(PAGE)) {
+        if *page != [0; PAGE][..page.len()] {
+            file.write_all_at(page, page_offset)?;
+        }
+    }
+    Ok(())
 }

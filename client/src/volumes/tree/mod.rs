@@ -23,6 +23,12 @@ use crate::node::data_mark::{self, IGNORED};
 
 /// Each level of directories needs a descriptor.
 const MAX_DEPTH: usize = 256;
+/// The bits of a mode that `chmod` sets.
+pub(super) const PERMISSION_BITS: u32 = 0o7777;
+/// The set-user-ID and set-group-ID bits of a mode.
+const SET_ID_BITS: u32 = 0o6000;
+/// The unit of `st_blocks`.
+const SECTOR_BYTES: u64 = 512;
 
 /// An `O_PATH` descriptor of a file of any type, including a symbolic link.
 #[derive(Debug)]
@@ -35,6 +41,13 @@ pub(super) struct Root {
     pub(super) name: OsString,
 }
 
+/// One file on the path from the root to the current file of [`Root::walk`].
+struct WalkLevel {
+    unvisited: std::vec::IntoIter<OsString>,
+    path: PathBuf,
+    inode: Inode,
+}
+
 /// A file without its content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
@@ -42,6 +55,7 @@ pub(super) struct Entry {
     pub(super) path: OsString,
     pub(super) kind: Kind,
     pub(super) mode: u32,
+    /// The user ID and the group ID.
     pub(super) owner: (u32, u32),
     /// Seconds and nanoseconds.
     pub(super) modified: (i64, i64),
@@ -51,6 +65,7 @@ pub(super) struct Entry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Kind {
     Directory,
+    /// A regular file with this length.
     File(u64),
     Symlink(OsString),
     /// Another name of the earlier entry with this path.
@@ -73,7 +88,7 @@ impl Entry {
 
         let file = match self.kind {
             Kind::Device { .. } => "a device",
-            _ if self.kind != Kind::Directory && self.mode & 0o6000 != 0 => {
+            _ if self.kind != Kind::Directory && self.mode & SET_ID_BITS != 0 => {
                 "a set-user-ID or set-group-ID file"
             }
             _ if !self.xattrs.keys().all(is_harmless) => {
@@ -114,17 +129,26 @@ impl Inode {
     }
 
     /// Returns the sorted names in a directory.
-    pub(super) fn names(&self, is_root: bool) -> io::Result<Vec<OsString>> {
+    fn names(&self) -> io::Result<Vec<OsString>> {
         let names = fs::read_dir(self.path())?.map(|entry| Ok(entry?.file_name()));
         let mut names = names.collect::<io::Result<Vec<_>>>()?;
-        names.retain(|name| !is_root || IGNORED.iter().all(|ignored| name != ignored));
         names.sort_unstable();
+        Ok(names)
+    }
+
+    /// Returns the sorted names in the root directory of a volume, except for those that are not its data.
+    pub(super) fn data_names(&self) -> io::Result<Vec<OsString>> {
+        let mut names = self.names()?;
+        names.retain(|name| IGNORED.iter().all(|ignored| name != ignored));
         Ok(names)
     }
 
     /// Deletes the data in a volume's directory.
     pub(super) fn clear(&self) -> io::Result<()> {
-        self.names(true)?.iter().try_for_each(|name| proto::fs::remove_tree(&self.path().join(name)))
+        for name in self.data_names()? {
+            proto::fs::remove_tree(&self.path().join(name))?;
+        }
+        Ok(())
     }
 
     /// Removes the identity of a volume whose data is being replaced.
@@ -133,7 +157,8 @@ impl Inode {
     }
 
     pub(super) fn copy_attributes_to(&self, other: &Self) -> io::Result<()> {
-        self.entry(Path::new(""), &self.metadata()?)?.map_or(Ok(()), |entry| set_attributes(other, &entry))
+        let Some(entry) = self.entry(Path::new(""), &self.metadata()?)? else { return Ok(()) };
+        set_attributes(other, &entry)
     }
 
     /// Writes the changes of this file's whole file system to its disk.
@@ -144,18 +169,24 @@ impl Inode {
     fn xattrs(&self) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         /// The kernel's limit for a value and for the list of names.
         const MAX_BYTES: usize = 64 << 10;
-        let (path, mut all) = (self.path(), BTreeMap::new());
+
+        let path = self.path();
         let mut names = Vec::with_capacity(MAX_BYTES);
         match rustix::fs::listxattr(&path, rustix::buffer::spare_capacity(&mut names)) {
             Ok(_) | Err(Errno::NOTSUP) => {}
             Err(errno) => return Err(errno.into()),
         }
+
+        let mut all = BTreeMap::new();
         for name in
             names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && !is_local_attribute(name))
         {
             let mut value = Vec::with_capacity(MAX_BYTES);
             match rustix::fs::getxattr(&path, name, rustix::buffer::spare_capacity(&mut value)) {
-                Ok(_) => drop(all.insert(name.to_vec(), value)),
+                Ok(_) => {
+                    all.insert(name.to_vec(), value);
+                }
+                // The attribute was removed after the listing.
                 Err(Errno::NODATA) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -177,8 +208,10 @@ impl Inode {
             FileType::CharacterDevice => Kind::Device { is_block: false, number: meta.rdev() },
             FileType::Socket | FileType::Unknown => return Ok(None),
         };
-        let (owner, modified) = ((meta.uid(), meta.gid()), (meta.mtime(), meta.mtime_nsec()));
-        let mode = meta.mode() & 0o7777;
+
+        let owner = (meta.uid(), meta.gid());
+        let modified = (meta.mtime(), meta.mtime_nsec());
+        let mode = meta.mode() & PERMISSION_BITS;
         Ok(Some(Entry { path: path.into(), kind, mode, owner, modified, xattrs: self.xattrs()? }))
     }
 }
@@ -206,8 +239,10 @@ impl Root {
         cancel: &CancellationToken,
         mut visit: impl FnMut(Entry, &Inode, &Metadata) -> io::Result<()>,
     ) -> io::Result<()> {
+        // The first path of each file that has several, by device and inode.
         let mut first_names = HashMap::new();
-        let mut enter = |path: &Path, inode: &Inode| {
+        // Visits one file, and returns the names in it if it is a directory.
+        let mut enter = |path: &Path, inode: &Inode| -> io::Result<Vec<OsString>> {
             let meta = inode.metadata()?;
             let Some(mut entry) = inode.entry(path, &meta)? else { return Ok(Vec::new()) };
             if !meta.is_dir() && meta.nlink() > 1 {
@@ -217,21 +252,30 @@ impl Root {
                     entry.kind = Kind::HardLink(first.clone());
                 }
             }
+
             visit(entry, inode, &meta)?;
-            if meta.is_dir() { inode.names(path.as_os_str().is_empty()) } else { Ok(Vec::new()) }
+            if !meta.is_dir() {
+                return Ok(Vec::new());
+            }
+            if path.as_os_str().is_empty() { inode.data_names() } else { inode.names() }
         };
+
         let root = self.inode()?;
-        let mut open = vec![(enter(Path::new(""), &root)?.into_iter(), PathBuf::new(), root)];
-        while let Some((names, parent, dir)) = open.last_mut() {
+        let unvisited = enter(Path::new(""), &root)?.into_iter();
+        let mut open = vec![WalkLevel { unvisited, path: PathBuf::new(), inode: root }];
+
+        while let Some(parent) = open.last_mut() {
             check_canceled(cancel)?;
-            let Some(name) = names.next() else {
+            let Some(name) = parent.unvisited.next() else {
                 open.pop();
                 continue;
             };
-            let path = parent.join(&name);
-            let Some(inode) = dir.find(&name).map_err(at(&path))? else { continue };
+
+            let path = parent.path.join(&name);
+            let Some(inode) = parent.inode.find(&name).map_err(at(&path))? else { continue };
             check_depth(open.len())?;
-            open.push((enter(&path, &inode).map_err(at(&path))?.into_iter(), path, inode));
+            let unvisited = enter(&path, &inode).map_err(at(&path))?.into_iter();
+            open.push(WalkLevel { unvisited, path, inode });
         }
         Ok(())
     }
@@ -242,8 +286,13 @@ fn is_local_attribute(name: &[u8]) -> bool {
     name == b"security.selinux" || data_mark::is_own_attribute(name)
 }
 
+/// Returns the disk space that a file occupies.
+pub(super) fn used_bytes(meta: &Metadata) -> u64 {
+    meta.blocks() * SECTOR_BYTES
+}
+
 pub(super) fn is_sparse(meta: &Metadata) -> bool {
-    meta.blocks() * 512 < meta.len()
+    used_bytes(meta) < meta.len()
 }
 
 /// Returns a function that adds a path to an error.
