@@ -27,7 +27,7 @@ pub struct Agents {
 
 /// A request that an agent is working on. Dropping it cancels the work.
 pub struct Running {
-    node: String,
+    node_name: String,
     pub(super) input: InputSender,
     output: mpsc::Receiver<v1::ExecOutput>,
 }
@@ -42,6 +42,7 @@ impl Agents {
         Self { namespace: namespace.to_owned(), ..self.clone() }
     }
 
+    /// Returns once the agent has connected.
     pub async fn start(
         &self,
         node: NodeId,
@@ -69,7 +70,7 @@ impl Agents {
         self.start(node, volumes, operation).await?.reply().await
     }
 
-    /// Runs an operation that has no reply.
+    /// Runs an operation until its first reply, which is discarded, or until it ends.
     pub async fn run(&self, node: NodeId, volumes: &[Volume], operation: Operation) -> Result<(), Error> {
         self.start(node, volumes, operation).await?.next().await.map(drop)
     }
@@ -77,7 +78,7 @@ impl Agents {
     pub(super) async fn open(&self, node: NodeId, request: v1::OpenExec) -> Result<Running, Error> {
         let request = v1::OpenExec { requester: Some(self.requester.clone()), ..request };
         let ExecChannels { input, output } = self.hub.open_exec(node, request).await?;
-        Ok(Running { node: self.name(node), input: InputSender(input), output })
+        Ok(Running { node_name: self.name(node), input: InputSender(input), output })
     }
 
     /// Waits until the state has what `find` looks for.
@@ -91,6 +92,11 @@ impl Agents {
             // A stopped cluster returns at once.
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Waits until the state meets a condition.
+    pub(super) async fn until_true(&self, condition: impl Fn(&State) -> bool) {
+        self.until(|state| condition(state).then_some(())).await;
     }
 
     pub fn name(&self, node: NodeId) -> String {
@@ -111,13 +117,16 @@ impl Running {
             Some(exec_output::Kind::End(end)) => end.kind,
             _ => None,
         };
+
         let (kind, message) = match end {
             Some(exec_end::Kind::Code(0)) => return Ok(None),
-            Some(exec_end::Kind::NotStarted(it)) => (Kind::Refused, it.error.unwrap_or_default().message),
+            Some(exec_end::Kind::NotStarted(failure)) => {
+                (Kind::Refused, failure.error.unwrap_or_default().message)
+            }
             Some(exec_end::Kind::Aborted(error)) => (Kind::Unavailable, error.message),
             _ => (Kind::Unavailable, "the agent disconnected".to_owned()),
         };
-        Err(Error::new(kind, format!("on {}: {message}", self.node)))
+        Err(Error::new(kind, format!("on {}: {message}", self.node_name)))
     }
 
     /// Returns the next reply, which must have this type. Cancel safe.
@@ -142,7 +151,7 @@ impl Running {
     }
 
     fn bad_reply(&self, problem: &str) -> Error {
-        Error::internal(format!("cannot decode the reply of {}: {problem}", self.node))
+        Error::internal(format!("cannot decode the reply of {}: {problem}", self.node_name))
     }
 }
 

@@ -13,8 +13,10 @@ use tracing::Instrument as _;
 use super::Driver;
 use crate::sessions::ExecChannels;
 
+/// The messages that can wait in each direction between the client and the relay.
 const QUEUED: usize = 4;
 
+/// The streams of the client's `Exec` call.
 struct Client {
     input: mpsc::Receiver<Result<v1::ExecInput, tonic::Status>>,
     output: mpsc::Sender<v1::ExecOutput>,
@@ -22,6 +24,7 @@ struct Client {
 
 impl Client {
     async fn send(&self, kind: exec_output::Kind) {
+        // The operation must reach its end even if the client has disconnected.
         self.output.send(v1::ExecOutput { kind: Some(kind) }).await.ok();
     }
 }
@@ -34,20 +37,20 @@ impl Driver {
         options: v1::ArchiveOptions,
         is_restoring: bool,
     ) -> ExecChannels {
-        let ((input, from_client), (to_client, output)) = (mpsc::channel(QUEUED), mpsc::channel(QUEUED));
+        let (input, from_client) = mpsc::channel(QUEUED);
+        let (to_client, output) = mpsc::channel(QUEUED);
+
         let span = self.span();
         let work = async move {
             let mut client = Client { input: from_client, output: to_client };
-            let result = match options.import {
-                true => self.import(&volume, (options.replace, is_restoring), &mut client).await,
-                false => self.export(&volume, options.stop, &client).await,
+            let result = if !options.import {
+                self.export(&volume, options.stop, &client).await
+            } else if is_restoring {
+                self.import_in_restore(&volume, options.replace, &mut client).await
+            } else {
+                self.import(&volume, options.replace, &mut client).await
             };
-            let failure = |Error { kind, message, hint, .. }| {
-                let error = Some(v1::AgentError { kind: kind.as_str().to_owned(), message, hint });
-                exec_end::Kind::NotStarted(v1::NotStarted { code: 0, error })
-            };
-            let kind = Some(result.map_or_else(failure, |()| exec_end::Kind::Code(0)));
-            client.send(exec_output::Kind::End(v1::ExecEnd { kind })).await;
+            client.send(exec_output::Kind::End(to_exec_end(result))).await;
         };
         tokio::spawn(work.instrument(span));
         ExecChannels { input, output }
@@ -55,23 +58,8 @@ impl Driver {
 
     async fn export(&self, volume: &Volume, stop: bool, client: &Client) -> Result<(), Error> {
         self.agents.verify(&self.key, self.transfer.to, from_ref(volume)).await?;
+        self.announce_export(stop, client).await?;
 
-        let state = self.agents.cluster.snapshot();
-        if let Some(user) = self.user(&state, |_| true) {
-            if stop && state.nodes.get(&self.transfer.to).is_none_or(|node| !node.is_schedulable()) {
-                let message =
-                    format!("{user} could not start again, because its node is cordoned or draining");
-                return Err(
-                    Error::refused(message).hint("run `minijob node uncordon`, or stop the job yourself")
-                );
-            }
-            let notice = match stop {
-                true => format!("stopping {user} for the export"),
-                false => format!("{user} is running, so the copy may be inconsistent; `--stop` avoids that"),
-            };
-            client.send(exec_output::Kind::Notice(notice)).await;
-        }
-        drop(state);
         let relay = async {
             if stop {
                 self.until_unused(|_| true).await;
@@ -90,27 +78,51 @@ impl Driver {
                 () = client.output.closed() => Err(Error::unavailable("the client disconnected")),
             }
         };
+
         if !stop {
             return work.await;
         }
         self.step(Step::Begin(self.transfer.clone())).await?;
-        self.conclude(self.unless_interrupted(work).await.map(|()| DataIds::new())).await
+        let exported = self.unless_interrupted(work).await;
+        // An export changes no identity.
+        self.conclude(exported.map(|()| DataIds::new())).await
     }
 
-    async fn import(
+    /// Tells the client what the export means for a running job. Fails if the job could not start again after `stop`.
+    async fn announce_export(&self, stop: bool, client: &Client) -> Result<(), Error> {
+        let state = self.agents.cluster.snapshot();
+        let Some(user) = self.find_user(&state, |_| true) else { return Ok(()) };
+        if stop && state.nodes.get(&self.transfer.to).is_none_or(|node| !node.is_schedulable()) {
+            let message = format!("{user} could not start again, because its node is cordoned or draining");
+            return Err(Error::refused(message).hint("run `minijob node uncordon`, or stop the job yourself"));
+        }
+
+        let notice = if stop {
+            format!("stopping {user} for the export")
+        } else {
+            format!("{user} is running, so the copy may be inconsistent; `--stop` avoids that")
+        };
+        client.send(exec_output::Kind::Notice(notice)).await;
+        Ok(())
+    }
+
+    /// Runs an import as a transfer of its own.
+    async fn import(&self, volume: &Volume, replace: bool, client: &mut Client) -> Result<(), Error> {
+        self.step(Step::Begin(self.transfer.clone())).await?;
+        let filled = async {
+            self.fill(volume, replace, client).await?;
+            self.agents.mark(self.transfer.to, from_ref(volume)).await
+        };
+        self.conclude(filled.await).await
+    }
+
+    /// Fills one volume of a manual restore, which the user finishes later.
+    async fn import_in_restore(
         &self,
         volume: &Volume,
-        (replace, is_restoring): (bool, bool),
+        replace: bool,
         client: &mut Client,
     ) -> Result<(), Error> {
-        if !is_restoring {
-            self.step(Step::Begin(self.transfer.clone())).await?;
-            let filled = async {
-                self.fill(volume, replace, client).await?;
-                self.agents.mark(self.transfer.to, from_ref(volume)).await
-            };
-            return self.conclude(filled.await).await;
-        }
         self.fill(volume, replace, client).await?;
         let notice = format!(
             "imported; when all volumes are filled, run `minijob volume restore {} --finish`",
@@ -121,15 +133,19 @@ impl Driver {
     }
 
     async fn fill(&self, volume: &Volume, replace: bool, client: &mut Client) -> Result<(), Error> {
-        let (name, node) = (volume.source.name(), self.transfer.to);
+        let name = volume.source.name();
+        let node = self.transfer.to;
         let found: Vec<Inspection> = self.agents.ask(node, from_ref(volume), Operation::Inspect).await?;
-        if !replace && found.iter().any(|it| it.has_data) {
+        if !replace && found.iter().any(|inspection| inspection.has_data) {
             let message = format!("{name} on {} is not empty", self.agents.name(node));
             return Err(Error::refused(message).hint("pass `--replace` to replace its data"));
         }
+
         let mut agent = self.agents.start(node, from_ref(volume), Operation::Import).await?;
+        // The state must show the import before the agent receives any data.
         self.step(Step::Import(name.to_owned())).await?;
         client.send(exec_output::Kind::Started(v1::ExecStarted {})).await;
+
         let input = agent.input.clone();
         let forward = async {
             while let Some(Ok(message)) = client.input.recv().await {
@@ -138,7 +154,7 @@ impl Driver {
                     _ => input.send(Input::End).await,
                 }
             }
-            // The agent then finds the archive truncated, and reports that it has changed nothing.
+            // If the client has left early, the agent finds the archive truncated, and reports that it has changed nothing.
             input.send(Input::End).await;
             std::future::pending().await
         };
@@ -146,6 +162,7 @@ impl Driver {
             result = self.unless_interrupted(async { agent.next().await.map(drop) }) => result,
             never = forward => never,
         };
+
         let (writer, hint) = match &result {
             Ok(()) => (Some(Writer::Completed), ""),
             Err(error) if error.kind == Kind::Refused => {
@@ -159,4 +176,16 @@ impl Driver {
         let recorded = self.step(Step::Imported(name.to_owned(), writer)).await;
         result.map_err(|error| error.hint(hint)).and(recorded)
     }
+}
+
+/// Reports a result to the client as the end of a command.
+fn to_exec_end(result: Result<(), Error>) -> v1::ExecEnd {
+    let kind = match result {
+        Ok(()) => exec_end::Kind::Code(0),
+        Err(Error { kind, message, hint, .. }) => {
+            let error = Some(v1::AgentError { kind: kind.as_str().to_owned(), message, hint });
+            exec_end::Kind::NotStarted(v1::NotStarted { code: 0, error })
+        }
+    };
+    v1::ExecEnd { kind: Some(kind) }
 }

@@ -46,7 +46,9 @@ impl Agents {
         for (volume, found) in examined {
             let name = volume.source.name();
             let expected = state.jobs.get(job).and_then(|record| record.volumes.id(name, node));
-            if let Some(Err(fault)) = expected.map(|expected| found.verify(expected)) {
+            if let Some(expected) = expected
+                && let Err(fault) = found.verify(expected)
+            {
                 let hint = format!("mount its disk, restore a backup, or run `minijob volume accept {job}`");
                 return Err(
                     Error::refused(format!("volume {name} on {} {fault}", self.name(node))).hint(hint)
@@ -59,6 +61,7 @@ impl Agents {
     /// Fails if other data has taken the place of a listed copy. Returns whether the volume has data.
     pub async fn verify_copy(&self, node: NodeId, copy: &UnboundVolume) -> Result<bool, Error> {
         let Some((_, found)) = self.examine(node, from_ref(&copy.volume)).await?.pop() else {
+            // The agent cannot examine the volume, so it may have data.
             return Ok(true);
         };
         if found.has_data() && copy.id.is_some_and(|id| !id.matches(found.id)) {
@@ -97,7 +100,8 @@ impl Agents {
             return Ok(());
         }
 
-        if self.examine(node, volumes).await?.iter().all(|(_, found)| found.content == DataContent::Missing) {
+        let examined = self.examine(node, volumes).await?;
+        if examined.iter().all(|(_, found)| found.content == DataContent::Missing) {
             return Ok(());
         }
 
@@ -122,11 +126,13 @@ impl Agents {
 
     fn shared_error(&self, node: NodeId, volumes: &[Volume], user: NodeId) -> Error {
         let names = Vec::from_iter(volumes.iter().map(|volume| volume.source.name())).join(" or ");
-        let [node, user] = [node, user].map(|node| self.name(node));
+        let node = self.name(node);
+        let user = self.name(user);
         Error::refused(format!("{names} on {node} is not a copy: a job on {user} uses the same directory"))
             .hint("if all nodes share that directory, set `shared: true` on the volume")
     }
 
+    /// Like [`Self::ask`], within [`LOOK_TIMEOUT`].
     async fn look<T: FromReply>(
         &self,
         node: NodeId,

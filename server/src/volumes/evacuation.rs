@@ -14,6 +14,7 @@ use super::{Agents, Driver};
 pub(super) async fn advance(agents: &Agents, node: NodeId) -> Result<(), Error> {
     let may_go_on =
         |state: &State| state.volumes.evacuation(node).is_none() || state.evacuation_wait(node).is_none();
+    // The decision below must use the very state that has met the condition.
     let state = agents.until(|state| may_go_on(state).then(|| state.clone())).await;
     let Some(evacuation) = state.volumes.evacuation(node) else { return Ok(()) };
 
@@ -76,15 +77,16 @@ async fn move_and_start(
     agents.until(ended).await?;
 
     let deadlines = record.current().job.groups.values().map(|spec| spec.update.healthy_deadline);
-    let healthy = agents.until(|state| {
+    let healthy = agents.until_true(|state| {
         let is_stopped = state.jobs.get(key).is_none_or(|record| record.stopped);
-        (is_stopped || serving.iter().all(|slot| is_serving(state, key, slot))).then_some(())
+        is_stopped || serving.iter().all(|slot| is_serving(state, key, slot))
     });
     let healthy = tokio::time::timeout(deadlines.max().unwrap_or_default(), healthy).await;
     healthy.map_err(|_| Error::refused("it did not become healthy after its move"))
 }
 
-fn is_serving(state: &State, job: &JobKey, (group, index): &Slot) -> bool {
+fn is_serving(state: &State, job: &JobKey, slot: &Slot) -> bool {
+    let (group, index) = slot;
     let Some(record) = state.jobs.get(job) else { return false };
     record.spec(group).is_some_and(|spec| !spec.kind.is_batch())
         && state.occupant(record, group, *index).is_some_and(|alloc| alloc.healthy)

@@ -24,6 +24,7 @@ use server_core::state::{Kind, Outcome, State};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Carries out one transfer of a job's volumes, and commits its steps.
 #[derive(Clone)]
 pub struct Driver {
     pub agents: Agents,
@@ -51,8 +52,11 @@ impl Driver {
 
         let cluster = &self.agents.cluster;
         loop {
-            let (key, step) = (self.key.clone(), Box::new(step.clone()));
-            let kind = Kind::TransferVolumes { key, id: self.transfer.id, step };
+            let kind = Kind::TransferVolumes {
+                key: self.key.clone(),
+                id: self.transfer.id,
+                step: Box::new(step.clone()),
+            };
             match cluster.propose(kind).await {
                 Ok(Outcome::Rejected(rejection)) => return Err(rejection.into()),
                 Err(error) if error.kind == ErrorKind::Unavailable && cluster.leader_epoch().is_some() => {
@@ -66,18 +70,8 @@ impl Driver {
     /// Runs `work` unless the transfer ends or loses one of its nodes first.
     async fn unless_interrupted<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let mut epochs = self.agents.cluster.leader_epochs();
-        let is_reverting = |transfer: &Transfer| transfer.phase == Phase::Reverting;
-        let obstacle = self.agents.until(|state| {
-            let active = state.jobs.get(&self.key).and_then(|record| record.active_transfer());
-            let Some(active) = active
-                .filter(|it| it.id == self.transfer.id && is_reverting(it) == is_reverting(&self.transfer))
-            else {
-                return Some("the operation was canceled".to_owned());
-            };
-            let mut nodes = std::iter::once(active.to).chain(active.phase.is_move().then_some(active.from));
-            let down = nodes.find(|node| !state.nodes.is_up(*node))?;
-            Some(format!("node {} is down", self.agents.name(down)))
-        });
+        let obstacle = self.agents.until(|state| self.interruption(state));
+
         let cause = tokio::select! {
             result = work => return result,
             cause = obstacle => cause,
@@ -86,9 +80,36 @@ impl Driver {
         Err(Error::unavailable(cause))
     }
 
+    /// Returns why the current work must stop, if it must.
+    fn interruption(&self, state: &State) -> Option<String> {
+        // A canceled restore keeps its ID, and begins to revert.
+        let is_reverting = |transfer: &Transfer| transfer.phase == Phase::Reverting;
+        let is_same_work = |active: &&Transfer| {
+            active.id == self.transfer.id && is_reverting(active) == is_reverting(&self.transfer)
+        };
+
+        let active = state.jobs.get(&self.key).and_then(|record| record.active_transfer());
+        let Some(active) = active.filter(is_same_work) else {
+            return Some("the operation was canceled".to_owned());
+        };
+
+        // Only a move reads from the source.
+        let down = if !state.nodes.is_up(active.to) {
+            active.to
+        } else if active.phase.is_move() && !state.nodes.is_up(active.from) {
+            active.from
+        } else {
+            return None;
+        };
+        Some(format!("node {} is down", self.agents.name(down)))
+    }
+
     /// Finishes the transfer after a success, and otherwise returns the job to its data.
     async fn conclude(&self, result: Result<DataIds, Error>) -> Result<(), Error> {
-        let result = async { self.step(Step::Finish(result?)).await }.await;
+        let result = match result {
+            Ok(ids) => self.step(Step::Finish(ids)).await,
+            Err(error) => Err(error),
+        };
         if let Err(error) = &result {
             // This is rejected if the transfer has ended for another reason.
             self.step(Step::Fail(error.message.clone())).await.ok();
@@ -97,13 +118,14 @@ impl Driver {
     }
 
     /// Returns the name of an allocation that uses the volumes, and whose group is selected.
-    fn user(&self, state: &State, is_selected: fn(&Group) -> bool) -> Option<String> {
+    fn find_user(&self, state: &State, is_selected: fn(&Group) -> bool) -> Option<String> {
         let users = state.allocs_in_transfer(state.jobs.get(&self.key)?, &self.transfer);
         users.into_iter().find(|(_, spec)| is_selected(spec)).map(|(alloc, _)| alloc.name())
     }
 
+    /// Waits until no allocation of a selected group uses the volumes.
     async fn until_unused(&self, is_selected: fn(&Group) -> bool) {
-        self.agents.until(|state| self.user(state, is_selected).is_none().then_some(())).await;
+        self.agents.until_true(|state| self.find_user(state, is_selected).is_none()).await;
     }
 }
 

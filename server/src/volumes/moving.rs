@@ -22,6 +22,7 @@ use crate::errors::stopping;
 /// After one agent has reported a broken connection, the other has this long to report the cause.
 const CAUSE_WAIT: Duration = Duration::from_secs(1);
 
+/// The requests to the two agents of a move.
 struct Ends {
     sender: Running,
     receiver: Running,
@@ -40,12 +41,17 @@ impl Driver {
     ) -> Result<(), Error> {
         let state = self.agents.cluster.snapshot();
         check_idle(&state, record, &self.transfer)?;
-        self.transfer.to = to.map_or_else(|| choose_target(&state, record, &self.transfer), Ok)?;
+        self.transfer.to = match to {
+            Some(to) => to,
+            None => choose_target(&state, record, &self.transfer)?,
+        };
         check_target(&state, record, &self.transfer)?;
+
         let missing = missing_paths(self, record).await?;
         self.transfer.volumes.extend(missing);
 
-        let [from, to] = [self.transfer.from, self.transfer.to].map(|node| self.agents.name(node));
+        let from = self.agents.name(self.transfer.from);
+        let to = self.agents.name(self.transfer.to);
         for name in self.transfer.volumes.iter().map(|volume| volume.source.name()) {
             let copy = state.volumes.unbound(name, self.transfer.to);
             if !replace && copy.is_some_and(|copy| copy.job == self.key && copy.reason != Unbound::Incomplete)
@@ -64,9 +70,14 @@ impl Driver {
         let span = self.span();
         let work = async move {
             let result = self.step(Step::Begin(self.transfer.clone())).await;
+            // The move goes on if the caller has left.
             begun.send(result.clone()).ok();
-            let moved = async { self.unless_interrupted(result.map(|()| self.copy())?).await };
-            if self.conclude(moved.await).await.is_ok() {
+
+            let moved = match result {
+                Ok(()) => self.unless_interrupted(self.copy()).await,
+                Err(error) => Err(error),
+            };
+            if self.conclude(moved).await.is_ok() {
                 self.supersede_source().await;
             }
         };
@@ -77,23 +88,20 @@ impl Driver {
     /// Keeps servers that are restored from an earlier snapshot from starting the job on the old copy.
     pub(super) async fn supersede_source(&self) {
         let Transfer { from, volumes, .. } = &self.transfer;
-        if let Err(error) = self.agents.run(*from, volumes, Operation::Mark(Some(DataFlag::Superseded))).await
-        {
+        let supersede = Operation::Mark(Some(DataFlag::Superseded));
+        if let Err(error) = self.agents.run(*from, volumes, supersede).await {
             tracing::warn!(%error, "cannot flag the old copy of the moved volumes");
         }
     }
 
     /// Returns the identities of the new copy.
     async fn copy(&self) -> Result<DataIds, Error> {
-        let (transfer, to) = (&self.transfer, self.agents.name(self.transfer.to));
+        let transfer = &self.transfer;
+        let to = self.agents.name(transfer.to);
         let total = size(self.check_nodes().await?);
+
         self.advance(Phase::Copying, format!("copying {total} to {to}")).await?;
-        let ticket = Ticket { id: random_u64(), secret: [random_u64(), random_u64()] };
-        let mut receiver =
-            self.agents.start(transfer.to, &transfer.volumes, Operation::Receive(ticket)).await?;
-        let send = Operation::Send { to: transfer.to, port: receiver.reply().await?, ticket };
-        let mut ends =
-            Ends { sender: self.agents.start(transfer.from, &transfer.volumes, send).await?, receiver };
+        let mut ends = self.connect_agents().await?;
         ends.sender.input.send(Input::Pass(Pass::Live)).await;
         while let Progress::Read(bytes) = ends.progress().await? {
             self.advance(Phase::Copying, format!("copied {} of {total} to {to}", size(bytes))).await?;
@@ -102,13 +110,15 @@ impl Driver {
         self.advance(Phase::Copying, format!("copied {total}; checking that the job can start on {to}"))
             .await?;
         self.prepare_tasks().await?;
+
         self.advance(Phase::Waiting, "copying what has changed".to_owned()).await?;
         ends.pass(Pass::Live).await?;
         let is_batch = |spec: &Group| spec.kind.is_batch();
-        if let Some(run) = self.user(&self.agents.cluster.snapshot(), is_batch) {
+        if let Some(run) = self.find_user(&self.agents.cluster.snapshot(), is_batch) {
             self.advance(Phase::Waiting, format!("waiting for {run}, which mounts the volumes")).await?;
             self.until_unused(is_batch).await;
         }
+
         // The previous pass has waited for the first one to reach the disk, so more has changed.
         ends.pass(Pass::Live).await?;
         self.check_target()?;
@@ -124,59 +134,79 @@ impl Driver {
         self.agents.mark(transfer.to, &transfer.volumes).await
     }
 
+    /// Starts the receiver, and then the sender, which needs its port.
+    async fn connect_agents(&self) -> Result<Ends, Error> {
+        let Transfer { from, to, volumes, .. } = &self.transfer;
+        let ticket = Ticket { id: random_u64(), secret: [random_u64(), random_u64()] };
+
+        let mut receiver = self.agents.start(*to, volumes, Operation::Receive(ticket)).await?;
+        let port: u16 = receiver.reply().await?;
+        let sender = self.agents.start(*from, volumes, Operation::Send { to: *to, port, ticket }).await?;
+        Ok(Ends { sender, receiver })
+    }
+
     async fn advance(&self, phase: Phase, message: String) -> Result<(), Error> {
         self.step(Step::Advance(phase, message)).await
     }
 
     fn check_target(&self) -> Result<(), Error> {
         let state = self.agents.cluster.snapshot();
-        state.jobs.get(&self.key).map_or(Ok(()), |record| check_target(&state, record, &self.transfer))
+        let Some(record) = state.jobs.get(&self.key) else { return Ok(()) };
+        check_target(&state, record, &self.transfer)
     }
 
     /// Checks that the target has enough space and no other data. Returns the bytes to copy.
     async fn check_nodes(&self) -> Result<u64, Error> {
-        let (transfer, to) = (&self.transfer, self.agents.name(self.transfer.to));
+        let transfer = &self.transfer;
+        let to = self.agents.name(transfer.to);
         let inspect = |node| self.agents.ask::<Vec<Inspection>>(node, &transfer.volumes, Operation::Inspect);
         let (sources, targets) = tokio::try_join!(inspect(transfer.from), inspect(transfer.to))?;
         self.agents.check_unshared(transfer.to, &transfer.volumes).await?;
 
-        let (state, mut needed) = (self.agents.cluster.snapshot(), BTreeMap::<u64, u64>::new());
+        let state = self.agents.cluster.snapshot();
+        let mut needed_by_device = BTreeMap::<u64, u64>::new();
         for ((volume, source), target) in transfer.volumes.iter().zip(&sources).zip(targets) {
             let name = volume.source.name();
-            let needed = needed.entry(target.device).or_default();
-            *needed += source.bytes.saturating_sub(target.bytes);
-            let known = state.volumes.unbound(name, transfer.to).filter(|it| it.job == self.key);
-            if let Some(copy) = known {
+            let own_copy = state.volumes.unbound(name, transfer.to).filter(|copy| copy.job == self.key);
+            if let Some(copy) = own_copy {
                 self.agents.verify_copy(transfer.to, copy).await?;
             }
-            let obstacle = if target.has_data && known.is_none() {
-                format!(
+
+            if target.has_data && own_copy.is_none() {
+                return Err(Error::refused(format!(
                     "{name} on {to} has other data; delete it, or use `--no-copy` if that is the job's data"
-                )
-            } else if target.has_data
-                && !source.has_data
-                && known.is_some_and(|it| it.reason != Unbound::Incomplete)
-            {
-                format!(
+                )));
+            }
+            let has_old_copy = own_copy.is_some_and(|copy| copy.reason != Unbound::Incomplete);
+            if target.has_data && !source.has_data && has_old_copy {
+                return Err(Error::refused(format!(
                     "{name} is empty, so the old copy on {to} may be the only data; use it with `--no-copy`, or delete it"
-                )
-            } else if *needed > target.available {
-                let (needed, available) = (size(*needed), size(target.available));
-                format!("{to} has too little space for {name}: {needed} needed, {available} available")
-            } else {
-                continue;
-            };
-            return Err(Error::refused(obstacle));
+                )));
+            }
+
+            // The move replaces the data on the target, and so reuses its space.
+            let needed = needed_by_device.entry(target.device).or_default();
+            *needed += source.bytes.saturating_sub(target.bytes);
+            if *needed > target.available {
+                let needed = size(*needed);
+                let available = size(target.available);
+                return Err(Error::refused(format!(
+                    "{to} has too little space for {name}: {needed} needed, {available} available"
+                )));
+            }
         }
 
         self.agents.verify(&self.key, transfer.from, &transfer.volumes).await?;
-        Ok(sources.iter().map(|it| it.bytes).sum())
+        Ok(sources.iter().map(|source| source.bytes).sum())
     }
 
     /// Lets the target pull the images, and check the users, programs and permissions of the tasks.
     async fn prepare_tasks(&self) -> Result<(), Error> {
-        let (state, to) = (self.agents.cluster.snapshot(), self.transfer.to);
+        let state = self.agents.cluster.snapshot();
+        let to = self.transfer.to;
         let Some(version) = state.jobs.get(&self.key).map(|record| record.current()) else { return Ok(()) };
+
+        // The map keeps one slot of each group.
         for (group, index) in BTreeMap::from_iter(self.transfer.slots.clone()) {
             let Some(spec) = version.job.groups.get(&group).filter(|spec| spec.count > 0) else { continue };
             for task in spec.tasks.keys() {
@@ -191,6 +221,7 @@ impl Driver {
                 };
                 let one_off = Some(one_off);
                 let request = v1::OpenExec { alloc_id, task: task.clone(), one_off, ..Default::default() };
+
                 let prepared = self.agents.open(to, request).await?.next().await;
                 prepared.map_err(|error| {
                     Error::new(error.kind, format!("task `{task}` would not start {error}"))
@@ -202,17 +233,21 @@ impl Driver {
 }
 
 impl Ends {
+    /// Runs a pass, and discards its progress reports.
     async fn pass(&mut self, pass: Pass) -> Result<(), Error> {
         self.sender.input.send(Input::Pass(pass)).await;
         while self.progress().await? != Progress::PassDone {}
         Ok(())
     }
 
+    /// Returns the sender's next report, or the failure of either agent.
     async fn progress(&mut self) -> Result<Progress, Error> {
         let (result, other) = tokio::select! {
             result = self.sender.reply::<Progress>() => (result, &mut self.receiver),
             Err(error) = self.receiver.next() => (Err(error), &mut self.sender),
         };
+
+        // A broken connection is often only the effect of a failure on the other node.
         if result.as_ref().is_err_and(|error| error.kind == Kind::Unavailable)
             && let Ok(Err(cause @ Error { kind: Kind::Refused, .. })) =
                 tokio::time::timeout(CAUSE_WAIT, other.next()).await
@@ -225,7 +260,10 @@ impl Ends {
 
 /// Fails unless the job's data is reachable, and nothing else is changing the job.
 pub fn check_idle(state: &State, record: &JobRecord, transfer: &Transfer) -> Result<(), Error> {
-    record.reject_if_transferring().map_or(Ok(()), Err)?;
+    if let Some(rejection) = record.reject_if_transferring() {
+        return Err(rejection.into());
+    }
+
     let key = &record.key;
     if let Some(node) = state.nodes.get(&transfer.from).filter(|node| node.liveness != Liveness::Up) {
         let message = format!("node {}, which has the volumes of `{key}`, is down", node.identity.name);
@@ -234,6 +272,7 @@ pub fn check_idle(state: &State, record: &JobRecord, transfer: &Transfer) -> Res
         );
         return Err(Error::refused(message).hint(hint));
     }
+
     if transfer.phase.is_move() && !record.stopped && record.current().deployment.keeps_fallback() {
         let hint = format!("let it finish, or run `minijob revert {key}`");
         return Err(Error::refused(format!("a deployment of `{key}` has not finished")).hint(hint));
@@ -246,10 +285,13 @@ async fn missing_paths(driver: &Driver, record: &JobRecord) -> Result<Vec<Volume
     let Driver { agents, transfer, .. } = driver;
     let groups = transfer.slots.iter().filter_map(|(group, _)| record.spec(group));
     let mut paths: Vec<Volume> = groups.flat_map(|spec| spec.volumes.values().cloned()).collect();
-    paths.retain(|it| matches!(it.source, VolumeSource::Path(_)) && !it.shared);
-    paths.retain(|it| !transfer.volumes.iter().any(|moved| moved.source.overlaps(&it.source)));
-    paths.sort_by_key(|it| std::path::PathBuf::from(it.source.name()));
+    paths.retain(|path| matches!(path.source, VolumeSource::Path(_)) && !path.shared);
+    paths.retain(|path| !transfer.volumes.iter().any(|moved| moved.source.overlaps(&path.source)));
+
+    // Of nested paths, only the outermost is copied.
+    paths.sort_by_key(|path| std::path::PathBuf::from(path.source.name()));
     paths.dedup_by(|inner, outer| inner.source.overlaps(&outer.source));
+
     let exists: Vec<bool> = agents.ask(transfer.to, &paths, Operation::Find).await?;
     let state = agents.cluster.snapshot();
     let is_stale = |path: &Volume| state.volumes.unbound(path.source.name(), transfer.to).is_some();

@@ -40,9 +40,11 @@ async fn advance_phase(driver: &Driver, restore: &Restore) -> Result<(), Error> 
 
     let state = driver.agents.cluster.snapshot();
     let current = state.jobs.get(&driver.key).and_then(|record| record.active_transfer());
+    // The restore has left this phase, so the error no longer matters.
     if current.is_none_or(|current| current.phase != driver.transfer.phase) {
         return Ok(());
     }
+
     // On the job's own node, there is no other data to return to, so the restore waits for it.
     let has_lost_target =
         driver.transfer.from != driver.transfer.to && !state.nodes.is_up(driver.transfer.to);
@@ -53,6 +55,7 @@ async fn advance_phase(driver: &Driver, restore: &Restore) -> Result<(), Error> 
     Err(error)
 }
 
+/// The state of the run that fills the volumes. The strings are messages for the user.
 enum RunProgress {
     Unplaced(String),
     Active(String),
@@ -60,9 +63,10 @@ enum RunProgress {
 }
 
 impl Driver {
+    /// Stops the job, and sets the data of its volumes aside.
     async fn empty(&self, restore: &Restore) -> Result<(), Error> {
         let node = self.transfer.to;
-        if let Some(user) = self.user(&self.agents.cluster.snapshot(), |_| true) {
+        if let Some(user) = self.find_user(&self.agents.cluster.snapshot(), |_| true) {
             self.report(format!("stopping {user}")).await?;
             self.until_unused(|_| true).await;
         }
@@ -90,6 +94,7 @@ impl Driver {
         self.finish_restore(restore.allow_empty).await
     }
 
+    /// Reports the progress of a run until it ends.
     async fn follow_run(&self, job: &JobKey, run: u64) -> Result<(), Error> {
         loop {
             let progress = run_progress(&self.agents.cluster.snapshot(), job, run);
@@ -100,9 +105,9 @@ impl Driver {
             };
             self.report(message.clone()).await?;
 
-            let changed = self.agents.until(|state| match run_progress(state, job, run) {
-                RunProgress::Unplaced(now) | RunProgress::Active(now) if now == message => None,
-                _ => Some(()),
+            let changed = self.agents.until_true(|state| match run_progress(state, job, run) {
+                RunProgress::Unplaced(now) | RunProgress::Active(now) => now != message,
+                RunProgress::Ended(_) => true,
             });
             if timeout(limit, changed).await.is_err() {
                 return Err(Error::refused(message));
@@ -147,6 +152,7 @@ impl Driver {
         result.await.map_err(|_| crate::errors::stopping())?
     }
 
+    /// Removes the old copies that have no data, and flags the previous data if it is on another node.
     async fn clean_up(&self) {
         let Some(restore) = &self.transfer.restore else { return };
         let Transfer { from, to, .. } = self.transfer;
@@ -162,6 +168,7 @@ impl Driver {
         }
     }
 
+    /// Puts the previous data back.
     async fn revert(&self, restore: &Restore) -> Result<(), Error> {
         let mut attempts = 0;
         loop {
@@ -179,6 +186,7 @@ impl Driver {
         }
     }
 
+    /// Commits a progress message, unless the state already has it.
     async fn report(&self, message: String) -> Result<(), Error> {
         let state = self.agents.cluster.snapshot();
         let active = state.jobs.get(&self.key).and_then(|record| record.active_transfer());

@@ -121,7 +121,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         VolumeCommand::Release { target } => rebind(global, target, None),
         VolumeCommand::Move { target, node, no_copy: true, .. } => rebind(global, target, Some(node)),
         VolumeCommand::Move { target, node, yes, follow, .. } => {
-            transfer::move_to(global, (target, node), *yes, follow)
+            transfer::move_to(global, target, node, *yes, follow)
         }
         VolumeCommand::Export { volume, stop } => {
             archive(global, volume, ArchiveOptions { stop: *stop, ..Default::default() })
@@ -135,25 +135,24 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
 }
 
-fn archive(
-    global: &Global,
-    OneVolume { target, volume }: &OneVolume,
-    options: ArchiveOptions,
-) -> Result<Exit, Failure> {
-    let (is_terminal, redirection) = match options.import {
-        true => (std::io::stdin().is_terminal(), '<'),
-        false => (std::io::stdout().is_terminal(), '>'),
-    };
+/// Runs an export or an import on the standard streams.
+fn archive(global: &Global, selected: &OneVolume, options: ArchiveOptions) -> Result<Exit, Failure> {
+    let is_import = options.import;
+    let is_terminal =
+        if is_import { std::io::stdin().is_terminal() } else { std::io::stdout().is_terminal() };
     if is_terminal {
+        let redirection = if is_import { '<' } else { '>' };
         let error = Error::invalid("a tar file cannot be read from or written to a terminal");
         return Err(error.hint(format!("add `{redirection} data.tar`")).into());
     }
-    let ((namespace, name), has_input) = (global.qualify(target), options.import);
-    let archive = Some(ArchiveOptions { volume: volume.clone().unwrap_or_default(), ..options });
+
+    let (namespace, name) = global.qualify(&selected.target);
+    let archive = Some(ArchiveOptions { volume: selected.volume.clone().unwrap_or_default(), ..options });
     let start = ExecStart { namespace: namespace.into(), alloc: name.into(), archive, ..Default::default() };
-    exec::pipe(global, start, has_input)
+    exec::pipe(global, start, is_import)
 }
 
+/// Binds the slots to `node` without copying their data. Without a node, it releases their bindings.
 fn rebind(global: &Global, target: &str, node: Option<&str>) -> Result<Exit, Failure> {
     let JobKey { namespace, name } = global.key(target);
     let job = JobKey::new(&namespace, name.split('.').next().unwrap_or(&name));
@@ -161,6 +160,7 @@ fn rebind(global: &Global, target: &str, node: Option<&str>) -> Result<Exit, Fai
         None => api_client::send(global, &ReleaseVolume { target: name, namespace })?,
         Some(node) => api_client::send(global, &MoveVolume { target: name, namespace, node: node.into() })?,
     };
+
     let summary = match node {
         _ if !result.changed => {
             format!("{target}: nothing changed, no allocation is waiting for a volume on another node")
@@ -170,7 +170,10 @@ fn rebind(global: &Global, target: &str, node: Option<&str>) -> Result<Exit, Fai
         ),
         Some(node) => format!("{target}: volumes are now bound to {node}; it will start there"),
     };
-    result.warnings.iter().for_each(|warning| Stderr::new(global).notice(&format!("warning: {warning}")));
+
+    for warning in &result.warnings {
+        Stderr::new(global).notice(&format!("warning: {warning}"));
+    }
     write_result::show(&mut Out::new(global), &result, &job, &summary)
 }
 
@@ -180,6 +183,7 @@ fn list(global: &Global) -> Result<Exit, Failure> {
         if volumes.items.is_empty() {
             return out.line("no node-local volumes");
         }
+
         let mut table = Table::new(out, &["ALLOC", "NODE", "STATE", "SIZE", "VOLUME"]);
         for volume in &volumes.items {
             let job = JobKey::new(&volume.namespace, &volume.name);
@@ -191,8 +195,13 @@ fn list(global: &Global) -> Result<Exit, Failure> {
                     | VolumeState::IncompleteCopy
             );
             let tone = if is_incomplete { Tone::Warn } else { Tone::Plain };
-            let names = volume.volumes.iter().map(String::as_str);
-            for name in names.chain(volume.volumes.is_empty().then_some("")) {
+
+            let mut names: Vec<&str> = volume.volumes.iter().map(String::as_str).collect();
+            if names.is_empty() {
+                // A binding without volumes still gets a row.
+                names.push("");
+            }
+            for name in names {
                 let size = volume.sizes.get(name).map_or("-".to_owned(), |bytes| proto::text::size(*bytes));
                 let state = Cell::toned(tone, volume.state);
                 table.row(cells![Cell::strong(&job), &volume.node_name, state, size, name]);
@@ -225,6 +234,7 @@ fn remove(global: &Global, name: &str, node: Option<&str>, last_copy: bool) -> R
         }
         removed => Ok(removed?),
     })?;
+
     let document = serde_json::json!({ "name": name, "node_name": node });
     Out::new(global).print(&document, |out| out.line(&format!("volume {name} deleted from {node}")))
 }

@@ -92,8 +92,8 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.from {
         None => return begin_manual(global, &name, &request),
         Some(copy) if copy.contains('@') && !Path::new(copy).is_file() => {
-            if args.backup.is_some() || !args.variables.var.is_empty() || !args.variables.var_file.is_empty()
-            {
+            let has_variables = !args.variables.var.is_empty() || !args.variables.var_file.is_empty();
+            if args.backup.is_some() || has_variables {
                 return Err(Error::invalid("--backup, --var and --var-file need a job file").into());
             }
             request.old_copy = Some(copy.clone());
@@ -105,13 +105,14 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         }
     }
 
-    confirm(args, global, &name, &mut request)?;
+    ask_and_pin_node(args, global, &name, &mut request)?;
     with_servers(global, async |servers| {
         let view = servers.send(&request).await?;
         follow_to_end(&servers, global, &name, view, &args.follow).await
     })
 }
 
+/// Begins a restore that the user fills, and waits until the volumes are empty.
 fn begin_manual(global: &Global, name: &JobKey, request: &RestoreVolume) -> Result<Exit, Failure> {
     with_servers(global, async |servers| {
         let view = servers.send(request).await?;
@@ -131,38 +132,53 @@ fn submit_file(args: &Args, global: &Global, file: &str, target: &JobKey) -> Res
     let options =
         ReadOptions { variables: args.variables.clone(), format: Some(Format::Job), ..Default::default() };
     let mut jobs = files::load(&[file.into()], &options, Some(&target.namespace))?.jobs;
-    let position = check_jobs(&jobs, target)
+    let restore_index = find_restore_job(&jobs, target)
         .map_err(|error| Error { message: format!("{file}: {}", error.message), ..error })?;
 
     jobs.iter().try_for_each(|job| check_name_is_free(global, &job.key))?;
 
     for job in &mut jobs {
-        // A job with parameters runs only on request, and does so each time.
-        job.parameters.get_or_insert_default();
-        job.origin = None;
-        job.groups.values_mut().for_each(|group| group.keeps_count = false);
-        let put = PutJob {
-            job: EncodedJob(job.clone()),
-            expected_version: None,
-            message: format!("restore of {target}"),
-            images: Default::default(),
-            namespaces: Default::default(),
-        };
-        api_client::send(global, &put)?;
+        submit_job(global, job, target)?;
     }
 
-    let restore = jobs.remove(position);
-    for Job { key, .. } in &jobs {
-        Progress::new(global).text(&format!("{target}: listing the backups with job `{key}`"));
-        let run = with_servers(global, async |servers| {
-            Ok(runs::start::run_to_success(&servers, global, key).await?)
-        })?;
-        if !Out::new(global).json {
-            let target = Some(format!("{}/{}", key.namespace, key.name));
-            logs::main(&logs::Args { target, run: Some(run), ..Default::default() }, global)?;
-        }
+    let restore = jobs.remove(restore_index);
+    for job in &jobs {
+        list_backups(global, &job.key, target)?;
     }
     Ok(restore)
+}
+
+/// Turns a job of a restore file into one that runs on request, and submits it.
+fn submit_job(global: &Global, job: &mut Job, target: &JobKey) -> Result<(), Failure> {
+    // A job with parameters runs only on request, and does so each time.
+    job.parameters.get_or_insert_default();
+    job.origin = None;
+    for group in job.groups.values_mut() {
+        group.keeps_count = false;
+    }
+
+    let put = PutJob {
+        job: EncodedJob(job.clone()),
+        expected_version: None,
+        message: format!("restore of {target}"),
+        images: Default::default(),
+        namespaces: Default::default(),
+    };
+    api_client::send(global, &put)?;
+    Ok(())
+}
+
+/// Runs the job that lists the backups of `target`, and prints its output.
+fn list_backups(global: &Global, job: &JobKey, target: &JobKey) -> Result<(), Failure> {
+    Progress::new(global).text(&format!("{target}: listing the backups with job `{job}`"));
+    let run =
+        with_servers(global, async |servers| Ok(runs::start::run_to_success(&servers, global, job).await?))?;
+
+    if !Out::new(global).json {
+        let target = Some(format!("{}/{}", job.namespace, job.name));
+        logs::main(&logs::Args { target, run: Some(run), ..Default::default() }, global)?;
+    }
+    Ok(())
 }
 
 /// A restore file is submitted before the confirmation, so it may only replace the jobs of an earlier restore.
@@ -182,8 +198,8 @@ fn check_name_is_free(global: &Global, key: &JobKey) -> Result<(), Failure> {
     })
 }
 
-/// Returns the position of the only job that restores a volume.
-fn check_jobs(jobs: &[Job], target: &JobKey) -> Result<usize, Error> {
+/// Checks that the jobs fit a restore file, and returns the index of the only one that restores a volume.
+fn find_restore_job(jobs: &[Job], target: &JobKey) -> Result<usize, Error> {
     for job in jobs {
         if job.key.namespace != target.namespace {
             let message = format!("job `{}` is not in the namespace of `{target}`", job.key);
@@ -207,7 +223,7 @@ fn check_jobs(jobs: &[Job], target: &JobKey) -> Result<usize, Error> {
     }
 }
 
-/// Returns the parameters of the restore job.
+/// Returns the parameters of the restore job. Asks the user for the backup unless `--backup` or `--yes` is set.
 fn choose_backup(args: &Args, job: &Job) -> Result<BTreeMap<String, String>, Error> {
     let declared = job.parameters.as_ref().and_then(|parameters| parameters.get(BACKUP));
     let backup = match (&args.backup, declared) {
@@ -226,8 +242,13 @@ fn choose_backup(args: &Args, job: &Job) -> Result<BTreeMap<String, String>, Err
     Ok([(BACKUP.to_owned(), backup.ok_or_else(missing)?)].into())
 }
 
-/// Shows the plan, and keeps the request to the node that the user has seen.
-fn confirm(args: &Args, global: &Global, name: &JobKey, request: &mut RestoreVolume) -> Result<(), Failure> {
+/// Asks the user to confirm the plan, and pins the request to the node that the user has seen.
+fn ask_and_pin_node(
+    args: &Args,
+    global: &Global,
+    name: &JobKey,
+    request: &mut RestoreVolume,
+) -> Result<(), Failure> {
     if args.yes {
         return Ok(());
     }

@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) fn move_to(
     global: &Global,
-    (target, node): (&str, &str),
+    target: &str,
+    node: &str,
     replace: bool,
     follow: &FollowArgs,
 ) -> Result<Exit, Failure> {
@@ -48,7 +49,7 @@ pub(super) fn cancel(global: &Global, job: &str) -> Result<Exit, Failure> {
     })
 }
 
-/// Prints the progress of a transfer until it has reached `phase`.
+/// Prints the progress of a transfer until it has reached `phase` or is done.
 pub(super) async fn wait_for_phase(
     servers: &Servers,
     global: &Global,
@@ -112,6 +113,7 @@ pub(super) async fn follow_start(
     if follow.detach || status.summary.health == Health::Stopped {
         return Out::new(global).report(result, &summary);
     }
+
     let written = WriteResult {
         changed: true,
         version: status.summary.version,

@@ -3,7 +3,7 @@
 use proto::api::Capability;
 use proto::api::jobs::{CancelTransfer, CopyVolume, FinishRestore, GetTransfer, RestoreVolume};
 use proto::error::Error;
-use proto::ids::{JobKey, random_u64};
+use proto::ids::{JobKey, NodeId, random_u64};
 use proto::model::DataContent;
 use proto::view::{TransferPhase, TransferView};
 use proto::wire::v1;
@@ -26,14 +26,15 @@ impl Handler for CopyVolume {
         let state = call.cluster.snapshot();
         let record = find_job(&state, call.caller, &self.namespace, &self.target)?;
         let mut transfer = plan(&state, record, &self.target, Phase::Checking)?;
-        let to = (!self.node.is_empty()).then(|| resolve::node(&state, &self.node)).transpose()?;
-        let to = to.map(|node| node.identity.id);
-        let is_same = |it: &&Transfer| {
-            it.phase.is_move() && it.slots == transfer.slots && to.is_none_or(|to| to == it.to)
+        let to = optional_node(&state, &self.node)?;
+
+        let is_same = |active: &&Transfer| {
+            active.phase.is_move() && active.slots == transfer.slots && to.is_none_or(|to| to == active.to)
         };
         if let Some(active) = record.active_transfer().filter(is_same) {
             return Ok(views::transfer(&state, &record.key, active));
         }
+
         check_idle(&state, record, &transfer)?;
         if to == Some(transfer.from) {
             transfer.phase = Phase::Done;
@@ -44,8 +45,10 @@ impl Handler for CopyVolume {
         let mut driver = driver(call, record, transfer)?;
         driver.plan_move(record, to, self.replace).await?;
         audit(&driver, call.caller, "volume move").await?;
+
         let view = views::transfer(&state, &driver.key, &driver.transfer);
-        driver.start_move().await.map(|()| view)
+        driver.start_move().await?;
+        Ok(view)
     }
 }
 
@@ -58,20 +61,22 @@ impl Handler for RestoreVolume {
         let state = call.cluster.snapshot();
         let record = find_job(&state, call.caller, &self.namespace, &self.target)?;
         let Self { target, parameters, old_copy, allow_empty, .. } = self;
-        // A retry of the request must not restore a second time.
+
+        // A retry of the request must not restore a second time, so the ID is that of the request, folded to 64 bits.
         let id = (call.request.0 ^ (call.request.0 >> 64)) as u64;
         if record.latest_transfer().is_some_and(|latest| latest.id == id) {
             return latest(&state, &record.key);
         }
 
-        let node = (!self.node.is_empty()).then(|| resolve::node(&state, &self.node)).transpose()?;
+        let node = optional_node(&state, &self.node)?;
         let job = self.job.map(|name| JobKey::new(&record.key.namespace, name));
         if let Some(job) = &job {
             call.caller.require_job(Capability::Submit, job)?;
         }
-        let node = node.map(|node| node.identity.id);
+
         let request = RestoreRequest { id, target, node, job, parameters, old_copy, allow_empty };
         let transfer = plan_restore(&state, record, &request, call.cluster.now())?;
+        // The plan is the restore that is already in progress.
         if transfer.id != id {
             return latest(&state, &record.key);
         }
@@ -125,7 +130,8 @@ async fn examine_restored_volumes(driver: &mut Driver, target: &str) -> Result<(
 /// `refused` if a volume is empty or in use, or if its last writer has not succeeded.
 impl Handler for FinishRestore {
     async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
-        let driver = active(call, (&self.namespace, &self.target), "manual restore", Transfer::awaits_user)?;
+        let driver =
+            active_driver(call, &self.namespace, &self.target, "manual restore", Transfer::awaits_user)?;
         audit(&driver, call.caller, "volume restore --finish").await?;
         let was_allowed = driver.transfer.restore.as_ref().is_some_and(|restore| restore.allow_empty);
         driver.finish_restore(self.allow_empty || was_allowed).instrument(driver.span()).await?;
@@ -136,7 +142,7 @@ impl Handler for FinishRestore {
 /// Returns at once. A restore then goes on until it has put the previous data back.
 impl Handler for CancelTransfer {
     async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
-        let driver = active(call, (&self.namespace, &self.target), "move, export or restore", |_| true)?;
+        let driver = active_driver(call, &self.namespace, &self.target, "move, export or restore", |_| true)?;
         let state = call.cluster.snapshot();
         if driver.transfer.phase == Phase::Reverting && state.nodes.is_up(driver.transfer.to) {
             return latest(&state, &driver.key);
@@ -167,30 +173,38 @@ pub async fn archive(
     caller.require(Capability::Exec)?;
     let state = cluster.snapshot();
     let record = find_job(&state, caller, namespace, target)?;
-    let found =
-        state.find_volume(record, target, Some(options.volume.as_str()).filter(|it| !it.is_empty()))?;
-    let (phase, verb) =
-        if options.import { (Phase::Restoring, "import") } else { (Phase::Exporting, "export") };
+    let name = if options.volume.is_empty() { None } else { Some(options.volume.as_str()) };
+    let found = state.find_volume(record, target, name)?;
+
+    let phase = if options.import { Phase::Restoring } else { Phase::Exporting };
+    let verb = if options.import { "import" } else { "export" };
     let planned = plan_transfer(&state, record, std::slice::from_ref(&found), (random_u64(), phase))?;
-    let is_same = |it: &&Transfer| it.awaits_user() && it.slots == planned.slots && options.import;
-    let restore = record.active_transfer().filter(is_same);
-    if restore.is_none() {
-        check_idle(&state, record, &planned)?;
-    }
-    let message = format!("{verb}ing {}", found.volume.source.name());
-    let driver = driver(call, record, restore.cloned().unwrap_or(Transfer { message, ..planned }))?;
+
+    // An import joins a manual restore of the same slots.
+    let can_join =
+        |active: &&Transfer| options.import && active.awaits_user() && active.slots == planned.slots;
+    let restore = record.active_transfer().filter(can_join);
+    let transfer = match restore {
+        Some(restore) => restore.clone(),
+        None => {
+            check_idle(&state, record, &planned)?;
+            Transfer { message: format!("{verb}ing {}", found.volume.source.name()), ..planned }
+        }
+    };
+
+    let driver = driver(call, record, transfer)?;
     let target =
         format!("{}: {} on {}", record.key, found.volume.source.name(), driver.agents.name(found.node));
     cluster.audit(caller, &format!("volume {verb}"), target).await?;
     Ok(driver.start_archive(found.volume, options, restore.is_some()))
 }
 
+/// Fails unless this server is the leader, to which the agents are connected.
 pub(super) fn agents(context: &Context, caller: &Caller, namespace: &str) -> Result<Agents, Error> {
     logs::require_leader(&context.cluster, "operations on volumes")?;
-    let (cluster, hub) = (context.cluster.clone(), context.hub.clone());
     Ok(Agents {
-        cluster,
-        hub,
+        cluster: context.cluster.clone(),
+        hub: context.hub.clone(),
         requester: caller.requester(),
         namespace: namespace.to_owned(),
         transfer: None,
@@ -202,6 +216,15 @@ fn driver(call: Call<'_>, record: &JobRecord, transfer: Transfer) -> Result<Driv
     Ok(Driver::new(agents, (*record.key).clone(), transfer))
 }
 
+/// Resolves a node's name or ID. An empty string selects no node.
+fn optional_node(state: &State, node: &str) -> Result<Option<NodeId>, Error> {
+    if node.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(resolve::node(state, node)?.identity.id))
+}
+
+/// Returns the job of `target`, which may also name one of its groups or slots.
 pub(super) fn find_job<'s>(
     state: &'s State,
     caller: &Caller,
@@ -217,16 +240,17 @@ fn plan(state: &State, record: &JobRecord, target: &str, phase: Phase) -> Result
 }
 
 /// Returns the driver of the job's transfer, if that is in progress and in a selected phase.
-fn active(
+fn active_driver(
     call: Call<'_>,
-    (namespace, target): (&str, &str),
+    namespace: &str,
+    target: &str,
     noun: &str,
     is_selected: fn(&Transfer) -> bool,
 ) -> Result<Driver, Error> {
     let state = call.cluster.snapshot();
     let record = find_job(&state, call.caller, namespace, target)?;
     let none = || Error::refused(format!("no {noun} of the volumes of `{}` is in progress", record.key));
-    let transfer = record.active_transfer().filter(|it| is_selected(it)).ok_or_else(none)?;
+    let transfer = record.active_transfer().filter(|transfer| is_selected(transfer)).ok_or_else(none)?;
     driver(call, record, transfer.clone())
 }
 
@@ -244,6 +268,6 @@ async fn commit(driver: &Driver, step: Step) -> Result<TransferView, Error> {
 fn latest(state: &State, key: &JobKey) -> Result<TransferView, Error> {
     let transfer = state.jobs.get(key).and_then(|record| record.latest_transfer());
     transfer
-        .map(|it| views::transfer(state, key, it))
+        .map(|transfer| views::transfer(state, key, transfer))
         .ok_or_else(|| Error::not_found(format!("the volumes of `{key}` have never been moved or restored")))
 }

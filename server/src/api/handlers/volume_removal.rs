@@ -51,17 +51,28 @@ impl Handler for RemoveVolume {
         // The checks have taken time, in which a move or a restore may have begun.
         node_of_unused_volume(&cluster.snapshot(), &name, &node.to_string())?;
         cluster.audit(caller, "volume rm", target).await?;
+
         match copy {
             Some(copy) if copy.reason != Unbound::Purged || !copy.volume.is_docker() => {
-                let remove = copy.tag.clone().map_or(Operation::Remove, Operation::RemoveAside);
+                let remove = match &copy.tag {
+                    Some(tag) => Operation::RemoveAside(tag.clone()),
+                    None => Operation::Remove,
+                };
                 agents.run(node, from_ref(&copy.volume), remove).await?;
             }
+            // A Docker volume that is not listed, or whose job was purged.
             _ => {
                 let request = call.agent_write(agent_request::Kind::RemoveVolume(name.clone()));
-                let error = context.hub.call(node, request, REMOVE_TIMEOUT).await.err();
-                error.filter(|it| it.kind != ErrorKind::NotFound || copy.is_none()).map_or(Ok(()), Err)?;
+                if let Err(error) = context.hub.call(node, request, REMOVE_TIMEOUT).await {
+                    // The record of a volume must go even if someone else has deleted the volume.
+                    let is_already_deleted = error.kind == ErrorKind::NotFound && copy.is_some();
+                    if !is_already_deleted {
+                        return Err(error);
+                    }
+                }
             }
         }
+
         cluster.propose(Kind::RemoveVolume { name, node }).await?;
         Ok(state.node_name(node))
     }
@@ -71,6 +82,7 @@ impl Handler for RemoveVolume {
 async fn check_copy(agents: &Agents, node: NodeId, copy: &UnboundVolume) -> Result<Option<String>, Error> {
     let state = agents.cluster.snapshot();
     let volume = from_ref(&copy.volume);
+    // No job can mount the data that a restore has set aside.
     if copy.tag.is_some() {
         return Ok(state.last_copy_risk(copy));
     }
@@ -79,9 +91,12 @@ async fn check_copy(agents: &Agents, node: NodeId, copy: &UnboundVolume) -> Resu
     if !agents.verify_copy(node, copy).await? {
         // Without its record, the stale data would not be recognized when its disk is mounted again.
         let may_be_unmounted = copy.id.is_some() && !copy.volume.is_docker();
-        return Ok(may_be_unmounted
-            .then(|| "it cannot be examined: it is empty, or its disk is not mounted".to_owned()));
+        if may_be_unmounted {
+            return Ok(Some("it cannot be examined: it is empty, or its disk is not mounted".to_owned()));
+        }
+        return Ok(None);
     }
+
     let Some(live) = state.successor_of(copy) else { return Ok(state.last_copy_risk(copy)) };
     if !state.nodes.is_up(live) {
         let message = format!(
@@ -100,36 +115,46 @@ async fn check_copy(agents: &Agents, node: NodeId, copy: &UnboundVolume) -> Resu
     }
 }
 
+/// Returns the node that `node` names or, if that is empty, the only node that can be meant. Fails if a job uses the
+/// volume there.
 fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId, Error> {
     let mut bindings = views::volume_list(state, |_| true).items;
     bindings.retain(|binding| binding.volumes.iter().any(|volume| volume == name));
     let unbound = state.volumes.all_unbound().filter(|(other, ..)| *other == name);
     let unbound: BTreeSet<NodeId> = unbound.map(|(_, node, _)| node).collect();
+
     let candidates: BTreeSet<NodeId> = match node {
         // A stopped job's own data could be meant too.
-        "" if !unbound.is_empty() && bindings.iter().all(|it| it.state != VolumeState::Released) => unbound,
+        "" if !unbound.is_empty() && bindings.iter().all(|binding| binding.state != VolumeState::Released) => unbound,
         "" if bindings.is_empty() => state.nodes.iter().map(|(id, _)| *id).collect(),
         "" => bindings.iter().map(|binding| binding.node).collect(),
         node => [resolve::node(state, node)?.identity.id].into(),
     };
-    let Some(node) = candidates.first().copied().filter(|_| candidates.len() == 1) else {
-        let error = Error::invalid(format!("cannot determine which node has volume {name}"));
-        return Err(error.hint(format!("run `minijob volume rm {name} --node NODE`")));
+    let node = match candidates.first() {
+        Some(only) if candidates.len() == 1 => *only,
+        _ => {
+            let error = Error::invalid(format!("cannot determine which node has volume {name}"));
+            return Err(error.hint(format!("run `minijob volume rm {name} --node NODE`")));
+        }
     };
+
     // Docker protects a volume only while a container exists, and none exists during a replacement.
     let unbound = state.volumes.unbound(name, node);
     let user = match unbound {
         Some(unbound) => {
             let record = state.jobs.get(&unbound.job);
-            record.and_then(|record| record.reject_if_transferring()).map_or(Ok(()), Err)?;
+            if let Some(rejection) = record.and_then(|record| record.reject_if_transferring()) {
+                return Err(rejection.into());
+            }
             let user = state.users_of(node, &unbound.volume.source).pop_first();
             if unbound.tag.is_some() { None } else { user.map(|(job, _)| job.to_string()) }
         }
         None => bindings
             .into_iter()
-            .find(|it| it.node == node && it.state != VolumeState::Released)
-            .map(|it| it.name),
+            .find(|binding| binding.node == node && binding.state != VolumeState::Released)
+            .map(|binding| binding.name),
     };
+
     if user.is_none() && name.starts_with('/') && unbound.is_none() {
         let message = format!("{name} is neither an old copy nor the volume of a purged job");
         return Err(Error::refused(message).hint("run `minijob volume list`"));

@@ -33,23 +33,33 @@ impl Handler for ListVolumes {
         if !self.sizes {
             return Ok(list);
         }
-        let places: BTreeSet<_> = list.items.iter().map(|it| (it.node, it.namespace.clone())).collect();
-        let volumes = volumes_by_place(&state).into_iter().filter(|(place, _)| places.contains(place));
-        let requests = volumes.map(|(place, volumes)| async move {
-            let agents = transfers::agents(context, caller, &place.1).ok()?;
-            let sizes = agents.ask::<Vec<Option<u64>>>(place.0, &volumes, Operation::Measure);
-            let sizes = tokio::time::timeout(SIZE_TIMEOUT, sizes).await.ok()?.ok()?;
-            let sizes =
-                volumes.iter().zip(sizes).filter_map(|(it, size)| Some((it.source.name().to_owned(), size?)));
-            Some((place, sizes.collect::<BTreeMap<_, _>>()))
+
+        let listed: BTreeSet<_> = list.items.iter().map(|item| (item.node, item.namespace.clone())).collect();
+        let places = volumes_by_place(&state).into_iter().filter(|(place, _)| listed.contains(place));
+        // A node that fails or is slow only lacks its sizes in the list.
+        let requests = places.map(|((node, namespace), volumes)| async move {
+            let agents = transfers::agents(context, caller, &namespace).ok()?;
+            let sizes = measure(&agents, node, &volumes).await?;
+            Some(((node, namespace), sizes))
         });
         let sizes: BTreeMap<_, _> = futures::future::join_all(requests).await.into_iter().flatten().collect();
+
         for item in &mut list.items {
             item.sizes = sizes.get(&(item.node, item.namespace.clone())).cloned().unwrap_or_default();
             item.sizes.retain(|name, _| item.volumes.contains(name));
         }
         Ok(list)
     }
+}
+
+/// Returns the sizes that the agent knows, by the name of the volume.
+async fn measure(agents: &Agents, node: NodeId, volumes: &[Volume]) -> Option<BTreeMap<String, u64>> {
+    let request = agents.ask::<Vec<Option<u64>>>(node, volumes, Operation::Measure);
+    let sizes = tokio::time::timeout(SIZE_TIMEOUT, request).await.ok()?.ok()?;
+
+    let known =
+        volumes.iter().zip(sizes).filter_map(|(volume, size)| Some((volume.source.name().to_owned(), size?)));
+    Some(known.collect())
 }
 
 /// Returns the volumes on the nodes that are up, by node and namespace.
@@ -90,6 +100,7 @@ impl Handler for MoveVolume {
     }
 }
 
+/// Binds the empty slots that `text` names to `node`. Without a node, it releases their bindings.
 async fn rebind(
     call: Call<'_>,
     namespace: &str,
@@ -98,17 +109,20 @@ async fn rebind(
 ) -> Result<WriteResult, Error> {
     let Call { cluster, caller, .. } = call;
     let (key, group, index) = resolve::slots(&cluster.snapshot(), caller, namespace, text)?;
-    let to =
-        node.map(|node| resolve::node(&cluster.snapshot(), node).map(|node| node.identity.id)).transpose()?;
+    let to = match node {
+        Some(node) => Some(resolve::node(&cluster.snapshot(), node)?.identity.id),
+        None => None,
+    };
     call.caller.require_job(Capability::Submit, &key)?;
 
     let state = cluster.snapshot();
     let record = resolve::job(&state, caller, &key)?;
     let mut moved = state.bound_volumes(record);
-    moved.retain(|BoundVolume { slot, node, .. }| {
-        let is_selected =
-            group.as_ref().is_none_or(|group| *group == slot.0) && index.is_none_or(|it| it == slot.1);
-        is_selected && Some(*node) != to && record.occupant_of(&slot.0, slot.1).is_none()
+    moved.retain(|bound| {
+        let (own_group, own_index) = &bound.slot;
+        let is_selected = group.as_ref().is_none_or(|group| group == own_group)
+            && index.is_none_or(|index| index == *own_index);
+        is_selected && Some(bound.node) != to && record.occupant_of(own_group, *own_index).is_none()
     });
     let target = if moved.is_empty() { None } else { to };
     if let Some(node) = target {
@@ -118,20 +132,28 @@ async fn rebind(
     let kind = Kind::RebindVolume { key: key.clone(), group, index, to };
     let mut result = call.write_job(&key, kind).await?;
     if let Some(node) = target {
-        for bound in
-            moved.iter().filter(|bound| state.volumes.unbound(bound.volume.source.name(), node).is_some())
-        {
-            let [old, new] = [node, bound.node].map(|node| state.node_name(node));
-            result.warnings.push(format!(
-                "{} on {old} was an old copy; unless you have updated it, the later writes are only on {new}",
-                bound.volume.source.name()
-            ));
-        }
+        result.warnings.extend(old_copy_warnings(&state, &moved, node));
 
         let volumes: Vec<Volume> = moved.into_iter().map(|bound| bound.volume).collect();
         accept(call, &key, node, &volumes).await?;
     }
     Ok(with_placement(cluster, &key, result).await)
+}
+
+/// Returns a warning for each volume of which `node` has a listed old copy.
+fn old_copy_warnings(state: &State, moved: &[BoundVolume], node: NodeId) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for bound in moved {
+        let name = bound.volume.source.name();
+        if state.volumes.unbound(name, node).is_some() {
+            let target = state.node_name(node);
+            let source = state.node_name(bound.node);
+            warnings.push(format!(
+                "{name} on {target} was an old copy; unless you have updated it, the later writes are only on {source}"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Fails unless `node` has data in the volumes, and that data belongs to no other slot of their groups.
@@ -146,8 +168,8 @@ async fn check_copied(
     let name = agents.name(node);
 
     for BoundVolume { slot: (group, index), .. } in moved {
-        let is_exclusive =
-            !record.current().job.colocate && record.spec(group).is_some_and(|it| it.needs_node_per_slot());
+        let is_exclusive = !record.current().job.colocate
+            && record.spec(group).is_some_and(|spec| spec.needs_node_per_slot());
         let is_moved = |index: u32| moved.iter().any(|other| other.slot == (group.clone(), index));
         let mut siblings = record.volumes.iter().filter(|(other, slot, _)| other == group && slot != index);
         if is_exclusive
@@ -162,9 +184,9 @@ async fn check_copied(
     let volumes: Vec<Volume> = moved.iter().map(|bound| bound.volume.clone()).collect();
     let found = agents.examine(node, &volumes).await?;
     let is_all_empty = found.iter().all(|(_, found)| !found.has_data());
-    if let Some((volume, _)) =
-        found.iter().find(|(_, found)| is_all_empty || found.content == DataContent::Missing)
-    {
+    // Some volumes of a job may well be empty, but not all.
+    let lacking = found.iter().find(|(_, found)| is_all_empty || found.content == DataContent::Missing);
+    if let Some((volume, _)) = lacking {
         let hint = format!("copy the data there first, or give it up with `minijob volume release {key}`");
         return Err(
             Error::refused(format!("{} on {name} is missing or empty", volume.source.name())).hint(hint)
@@ -183,23 +205,16 @@ impl Handler for AcceptVolume {
         let record = transfers::find_job(&state, call.caller, &self.namespace, &self.target)?;
         let key = &*record.key;
         call.caller.require_job(Capability::Submit, key)?;
-        record.reject_if_transferring().map_or(Ok(()), Err)?;
-
-        let mut selected = record.system_volumes();
-        selected.retain(|bound| bound.belongs_to(&key.name, &self.target));
-        match state.volumes_of(record, &self.target) {
-            Err(error) if selected.is_empty() => return Err(error),
-            bound => selected.extend(bound.unwrap_or_default()),
-        }
-        if selected.iter().any(|bound| state.nodes.is_up(bound.node)) {
-            selected.retain(|bound| state.nodes.is_up(bound.node));
+        if let Some(rejection) = record.reject_if_transferring() {
+            return Err(rejection.into());
         }
 
+        let selected = select_volumes(&state, record, &self.target)?;
         let agents = transfers::agents(call.context, call.caller, &key.namespace)?;
         let changed = find_changed(&agents, record, selected).await?;
         let Some((first, _)) = changed.first() else { return Ok(Vec::new()) };
         if let Some((other, _)) = changed.iter().find(|(other, _)| other.node != first.node) {
-            let [one, other] = [first, other].map(|it| alloc_name(&key.name, &it.slot.0, it.slot.1));
+            let [one, other] = [first, other].map(|bound| alloc_name(&key.name, &bound.slot.0, bound.slot.1));
             let message = format!("several slots of `{key}` have lost their data");
             return Err(
                 Error::invalid(message).hint(format!("accept each by its name, such as {one} and {other}"))
@@ -219,6 +234,23 @@ impl Handler for AcceptVolume {
         };
         Ok(changed.iter().map(describe).collect())
     }
+}
+
+/// Returns the volumes of `target`, including those of system groups. Nodes that are down count only if all are down.
+fn select_volumes(state: &State, record: &JobRecord, target: &str) -> Result<Vec<BoundVolume>, Error> {
+    let mut selected = record.system_volumes();
+    selected.retain(|bound| bound.belongs_to(&record.key.name, target));
+    match state.volumes_of(record, target) {
+        Ok(bound) => selected.extend(bound),
+        Err(error) if selected.is_empty() => return Err(error),
+        // A system group has volumes, but no bindings.
+        Err(_) => {}
+    }
+
+    if selected.iter().any(|bound| state.nodes.is_up(bound.node)) {
+        selected.retain(|bound| state.nodes.is_up(bound.node));
+    }
+    Ok(selected)
 }
 
 /// Returns the volumes that do not hold the expected data, with what they hold instead.
@@ -244,10 +276,8 @@ async fn find_changed(
 }
 
 /// Creates a missing volume if a start would.
-async fn create_missing(
-    agents: &Agents,
-    BoundVolume { volume, node, .. }: &BoundVolume,
-) -> Result<(), Error> {
+async fn create_missing(agents: &Agents, bound: &BoundVolume) -> Result<(), Error> {
+    let BoundVolume { volume, node, .. } = bound;
     if volume.create || (volume.is_docker() && !volume.docker.external) {
         return agents.run(*node, from_ref(volume), Operation::Create).await;
     }
@@ -255,6 +285,7 @@ async fn create_missing(
     Err(Error::refused(message).hint("mount its disk, or create it there and repeat the command"))
 }
 
+/// Marks the volumes, and records them as the job's data.
 async fn accept(call: Call<'_>, key: &JobKey, node: NodeId, volumes: &[Volume]) -> Result<(), Error> {
     let ids = transfers::agents(call.context, call.caller, &key.namespace)?.mark(node, volumes).await?;
     if ids.is_empty() {
@@ -313,6 +344,7 @@ async fn check_exchange(
     let before = agents.examine(old.node, from_ref(&old.volume)).await;
     let after = agents.examine(old.node, new).await;
 
+    // An agent that does not answer proves neither.
     let is_old_empty = before.is_ok_and(|all| all.iter().all(|(_, found)| !found.has_data()));
     let has_new_data = after.is_ok_and(|all| all.iter().any(|(_, found)| found.has_data()));
     if is_old_empty || has_new_data {
