@@ -39,7 +39,7 @@ pub fn place_one_off(
     (index, node): (Option<u32>, Option<NodeId>),
 ) -> Result<OneOffPlacement, Error> {
     let name = format!("{}/{group}", record.key);
-    let borrowed = match state.volume_access(record, (group, spec), index.unwrap_or(0)) {
+    let borrowed = match state.volume_access(record, group, spec, index.unwrap_or(0)) {
         Access::Anywhere => None,
         Access::On(node) => Some(vec![(None, node)]),
         Access::Wait(reason) | Access::Stop(reason) => {

@@ -86,7 +86,7 @@ pub fn check_target(state: &State, record: &JobRecord, transfer: &Transfer) -> R
     }
     let (mut after, mut moved, cache) = (state.clone(), record.clone(), &mut FeasibilityCache::default());
     after.volumes = Default::default();
-    moved.move_pins(&transfer.slots, (transfer.from, &state.node_name(transfer.from)), &to);
+    moved.move_pins(&transfer.slots, transfer.from, &state.node_name(transfer.from), &to);
     let capacity = ProposedCapacity::new(&after);
     for (group, _) in transfer.slots.iter().filter(|_| transfer.from != transfer.to) {
         let request = match record.current().job.colocate {

@@ -28,7 +28,7 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
     {
         return String::new();
     }
-    let access = record.spec(group).map(|spec| state.volume_access(record, (group, spec), 0));
+    let access = record.spec(group).map(|spec| state.volume_access(record, group, spec, 0));
     if access.is_some_and(|it| it != crate::state::volumes::Access::Anywhere) {
         return String::new();
     }

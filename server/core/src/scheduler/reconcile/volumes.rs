@@ -15,7 +15,7 @@ pub(super) fn restrict(state: &State, record: &JobRecord, live: &[&Alloc], diffs
         for slot in std::mem::take(&mut diff.place) {
             let fallback =
                 slot.fallback.and_then(|version| record.version(version)?.job.groups.get(&diff.group));
-            match state.volume_access(record, (&diff.group, fallback.unwrap_or(spec)), slot.index) {
+            match state.volume_access(record, &diff.group, fallback.unwrap_or(spec), slot.index) {
                 Access::Anywhere => diff.place.push(slot),
                 Access::On(node) => diff.place.push(slot.bound_to(node)),
                 Access::Wait(reason) | Access::Stop(reason) => {
@@ -26,7 +26,7 @@ pub(super) fn restrict(state: &State, record: &JobRecord, live: &[&Alloc], diffs
         let running = live.iter().filter(|it| it.desired == Desired::Run && !it.lost);
         for alloc in running.filter(|it| *it.group == diff.group) {
             let spec = record.spec_of(alloc).unwrap_or(spec);
-            let must_stop = match state.volume_access(record, (&diff.group, spec), alloc.index) {
+            let must_stop = match state.volume_access(record, &diff.group, spec, alloc.index) {
                 Access::Stop(_) => true,
                 Access::On(node) => node != alloc.node,
                 Access::Anywhere | Access::Wait(_) => false,

@@ -146,7 +146,7 @@ impl State {
             Kind::RecordJobHealth(jobs) => self.record_job_health(jobs),
             Kind::Watchdog(steps) => self.apply_watchdog_steps(steps, changes),
             Kind::ChangeAlerts(change) => self.change_alerts(*change, &actor, changes)?,
-            Kind::RebindVolume { key, group, index, to } => self.rebind_volumes(&key, (group.as_deref(), index), to, &actor, changes)?,
+            Kind::RebindVolume { key, group, index, to } => self.rebind_volumes(&key, group.as_deref(), index, to, &actor, changes)?,
             Kind::TransferVolumes { key, id, step } => self.step_transfer(&key, id, *step, changes)?,
             Kind::PutLogin { id, login } => self.put_login(id, login, changes)?,
             Kind::ReportUpload { url, failure } => self.report_upload(url, failure),

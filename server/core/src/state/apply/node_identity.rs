@@ -170,7 +170,7 @@ impl State {
         for key in self.jobs_pinned_to(old) {
             let Some(record) = self.jobs.get_mut(&key) else { continue };
             let groups = record.current().job.groups.keys().map(|group| (group.clone(), 0)).collect();
-            record.move_pins(&groups, (*id, name), &new_name);
+            record.move_pins(&groups, *id, name, &new_name);
             changes.jobs.insert(key);
         }
     }

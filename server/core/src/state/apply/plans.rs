@@ -136,7 +136,7 @@ impl State {
         let slots = range.first_index..range.first_index.saturating_add(range.count);
         let bound_node = |index: u32| record.volumes.node_for(group, &item.group, record.data_slot(index));
         let is_open = |index| {
-            let access = self.volume_access(record, (&item.group, group), index);
+            let access = self.volume_access(record, &item.group, group, index);
             access == Access::Anywhere || access == Access::On(range.node)
         };
         if !slots.clone().all(is_open) {

@@ -51,8 +51,9 @@ impl JobVolumes {
     #[must_use]
     pub fn node_for(&self, spec: &Group, group: &str, index: u32) -> Option<NodeId> {
         let binding = self.groups.get(group)?.slots.get(&index)?;
-        let keeps = || !binding.kept.is_empty() && spec.keeps_anonymous_volumes() && !spec.kind.is_per_node();
-        (spec.has_local_data() || keeps()).then_some(binding.node)
+        let uses_kept =
+            || !binding.kept.is_empty() && spec.keeps_anonymous_volumes() && !spec.kind.is_per_node();
+        if spec.has_local_data() || uses_kept() { Some(binding.node) } else { None }
     }
 
     /// Returns whether any slot of the group has kept anonymous volumes that `spec` would use.
@@ -65,7 +66,7 @@ impl JobVolumes {
     /// Returns all bindings, ordered by group and slot.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u32, NodeId)> {
         self.groups.iter().flat_map(|(name, group)| {
-            group.slots.iter().map(move |(index, it)| (name.as_str(), *index, it.node))
+            group.slots.iter().map(move |(index, binding)| (name.as_str(), *index, binding.node))
         })
     }
 
@@ -83,6 +84,7 @@ impl JobVolumes {
         self.groups.entry(group.to_owned()).or_default().slots.insert(index, Binding { node, kept: all });
     }
 
+    /// Removes the binding of a slot, and remembers its node.
     pub(in crate::state) fn release(&mut self, group: &str, index: u32) {
         let Some(GroupBindings { slots }) = self.groups.get_mut(group) else { return };
         if let Some(binding) = slots.remove(&index) {
@@ -123,15 +125,18 @@ impl JobRecord {
         let current = self.current().clone();
         for (name, spec) in current.job.groups.iter().filter(|(_, spec)| spec.has_local_data()) {
             let Some(old) = self.predecessor(previous, name, spec) else { continue };
+
             // A group that returns under an earlier name has outdated bindings, unless it has data of its own.
             let has_both = |job: &Job| job.groups.contains_key(name) && job.groups.contains_key(old);
-            let is_renamed =
-                !previous.job.groups.contains_key(name) && !self.versions.iter().any(|it| has_both(&it.job));
-            let is_open = |index: u32| {
+            let is_renamed = !previous.job.groups.contains_key(name)
+                && !self.versions.iter().any(|version| has_both(&version.job));
+            let may_inherit = |index: u32| {
                 self.volumes.get(name, index).is_none()
                     || (is_renamed && self.occupant_of(name, index).is_none())
             };
-            let inherited = self.volumes.iter().filter(|(group, index, _)| *group == old && is_open(*index));
+
+            let inherited =
+                self.volumes.iter().filter(|(group, index, _)| *group == old && may_inherit(*index));
             let inherited: Vec<(u32, NodeId)> = inherited.map(|(_, index, node)| (index, node)).collect();
             for (index, node) in inherited {
                 self.volumes.bind(name, index, node, []);
@@ -143,7 +148,7 @@ impl JobRecord {
     /// removed group or `name` itself. Among several, it prefers one with the same placement rules.
     fn predecessor<'r>(&'r self, previous: &'r VersionRecord, name: &str, spec: &Group) -> Option<&'r str> {
         let uses = |group: &Group, volume: &Volume| {
-            group.data_volumes().any(|it| it.source.overlaps(&volume.source))
+            group.data_volumes().any(|used| used.source.overlaps(&volume.source))
         };
         let is_added = |volume: &Volume| !previous.job.groups.get(name).is_some_and(|own| uses(own, volume));
         let is_candidate = |group: &str, old: &Group| {
@@ -151,7 +156,9 @@ impl JobRecord {
                 && self.volumes.groups.contains_key(group)
                 && spec.data_volumes().any(|volume| is_added(volume) && uses(old, volume))
         };
-        let older = self.versions.iter().rev().map(|it| &**it).filter(|it| it.version < previous.version);
+
+        let newest_first = self.versions.iter().rev().map(|version| &**version);
+        let older = newest_first.filter(|older| older.version < previous.version);
         std::iter::once(previous).chain(older).find_map(|version| {
             let candidates = version.job.groups.iter().filter(|(group, old)| is_candidate(group, old));
             let best =
@@ -179,11 +186,13 @@ impl JobRecord {
     /// that of its predecessors.
     #[must_use]
     pub fn uses_kept_volumes(&self, alloc: &Alloc) -> bool {
-        let is_starting = || alloc.tasks.is_empty() || !alloc.tasks.iter().all(has_run);
-        alloc.kept_volumes().next().is_some()
-            || (self.volumes.kept(&alloc.group, alloc.index).next().is_some()
-                && is_starting()
-                && self.spec_of(alloc).is_some_and(|spec| spec.keeps_anonymous_volumes()))
+        if alloc.kept_volumes().next().is_some() {
+            return true;
+        }
+
+        let slot_has_kept = self.volumes.kept(&alloc.group, alloc.index).next().is_some();
+        let is_starting = alloc.tasks.is_empty() || !alloc.tasks.iter().all(has_run);
+        slot_has_kept && is_starting && self.spec_of(alloc).is_some_and(|spec| spec.keeps_anonymous_volumes())
     }
 
     /// Returns whether `spec`, as the specification of `group`, can write to a declared or a kept volume.
@@ -201,21 +210,21 @@ impl State {
         let mut nodes = BTreeSet::new();
         let is_exclusive = spec.needs_node_per_slot() && !record.current().job.colocate;
         if is_exclusive {
-            let is_empty = |name: &str, index| name == group && record.occupant_of(group, index).is_none();
-            let waiting = record.volumes.iter().filter(|(name, index, _)| is_empty(name, *index));
+            let is_waiting = |name: &str, index| name == group && record.occupant_of(group, index).is_none();
+            let waiting = record.volumes.iter().filter(|(name, index, _)| is_waiting(name, *index));
             nodes.extend(waiting.map(|(.., node)| node));
         }
 
         // Any other slot may be meant to share the volume of another group or job. A released one has not done so.
-        for (slot, left) in record.volumes.released.iter().filter(|((name, _), _)| name == group) {
+        for (slot, former_node) in record.volumes.released.iter().filter(|((name, _), _)| name == group) {
             let copies = self.volumes.all_unbound().filter(|(.., copy)| copy.tag.is_none());
             let earlier = copies.filter(|(.., copy)| copy.job == *record.key && copy.slot == *slot);
-            nodes.extend(earlier.map(|(_, node, _)| node).filter(|node| node != left));
+            nodes.extend(earlier.map(|(_, node, _)| node).filter(|node| node != former_node));
 
             if is_exclusive {
                 let bound = self.jobs.values().flat_map(|other| self.bound_volumes(other));
                 let taken = bound.filter(|other| spec.writes_to(&other.volume.source));
-                nodes.extend(taken.map(|other| other.node).filter(|node| node != left));
+                nodes.extend(taken.map(|other| other.node).filter(|node| node != former_node));
             }
         }
         nodes
@@ -242,6 +251,7 @@ impl State {
 
         let serving = self.active_allocs(record, &alloc.group).filter(|other| is_serving(other)).count();
         let missing = (record.count(&alloc.group) as usize).saturating_sub(serving);
+
         let released =
             record.volumes.released.iter().map(|((group, index), node)| (group.as_str(), *index, *node));
         let unavailable = record.volumes.iter().chain(released).filter(|(group, index, node)| {
@@ -273,13 +283,18 @@ impl State {
     /// Returns whether an allocation has local data: it occupies its slot, has started, and its group has
     /// local volumes.
     pub(in crate::state) fn has_data(&self, alloc: &Alloc) -> bool {
-        let group = || {
-            let record = self.jobs.get(alloc.job.as_ref())?;
-            let fills = record.occupant_of(&alloc.group, alloc.index) == Some(alloc.id);
-            record.version(alloc.version).filter(|_| fills)?.job.groups.get(alloc.group.as_ref())
-        };
-        let keeps = |group: &Group| alloc.kept_volumes().next().is_some() && !group.kind.is_per_node();
-        alloc.has_started() && group().is_some_and(|group| group.has_local_data() || keeps(group))
+        if !alloc.has_started() {
+            return false;
+        }
+        let Some(record) = self.jobs.get(alloc.job.as_ref()) else { return false };
+        if record.occupant_of(&alloc.group, alloc.index) != Some(alloc.id) {
+            return false;
+        }
+
+        let Some(version) = record.version(alloc.version) else { return false };
+        let Some(group) = version.job.groups.get(alloc.group.as_ref()) else { return false };
+        let has_kept = alloc.kept_volumes().next().is_some() && !group.kind.is_per_node();
+        group.has_local_data() || has_kept
     }
 }
 

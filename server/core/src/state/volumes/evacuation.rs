@@ -31,6 +31,7 @@ impl Volumes {
         self.evacuations.get(&node)
     }
 
+    /// Returns the nodes whose volumes are being moved away.
     pub fn evacuated_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.evacuations.keys().copied()
     }
@@ -52,7 +53,10 @@ impl State {
         if let Some(transfer) = record.active_transfer() {
             return Some(format!("{}: {}", record.key, transfer.message));
         }
-        self.describe_awaited_replicas(self.occupant(record, &next.slot.0, next.slot.1)?)
+
+        let (group, index) = &next.slot;
+        let occupant = self.occupant(record, group, *index)?;
+        self.describe_awaited_replicas(occupant)
     }
 
     /// Describes the result of [`Self::awaited_replicas`], unless it is empty.

@@ -98,7 +98,7 @@ impl State {
         // The backup of an empty volume would become the newest one.
         for (name, owner, found) in self.borrowed_volumes(&record.key.namespace, spec).flatten() {
             if !matches!(spec.volumes[name].source, VolumeSource::Of { restore: true, .. }) {
-                volumes.push((owner, found.location().0));
+                volumes.push((owner, found.volume.source.name().to_owned()));
             }
         }
 

@@ -10,6 +10,9 @@ use proto::names::{alloc_name, group_name};
 
 use crate::state::{JobRecord, State};
 
+/// The maximum number of volumes that an error message lists.
+const MAX_CHOICES: usize = 10;
+
 /// A group and an index.
 pub type Slot = (String, u32);
 
@@ -44,14 +47,20 @@ impl State {
     pub fn bound_volumes(&self, record: &JobRecord) -> Vec<BoundVolume> {
         let mut all = Vec::new();
         for (group, index, node) in record.volumes.iter() {
-            let spec = record.spec(group);
-            let Some(spec) = spec.filter(|_| record.bound_node(group, index).is_some()) else { continue };
+            let Some(spec) = record.spec(group) else { continue };
+            if record.bound_node(group, index).is_none() {
+                continue;
+            }
+
             let declared =
-                spec.volumes.iter().filter(|(_, volume)| spec.data_volumes().any(|it| it == *volume));
+                spec.volumes.iter().filter(|(_, volume)| spec.data_volumes().any(|data| data == *volume));
             let declared = declared.map(|(name, volume)| (name.clone(), volume.clone()));
+
+            // A kept volume that the job now declares is listed only once.
             let kept = self.needed_kept_volumes(record, group, index).into_iter();
-            let kept = kept.filter(|name| spec.data_volumes().all(|it| it.source.name() != name));
+            let kept = kept.filter(|name| spec.data_volumes().all(|data| data.source.name() != name));
             let kept = kept.map(|name| (name.clone(), Volume::new(VolumeSource::Docker(name))));
+
             let bind = |(name, volume)| BoundVolume { slot: (group.to_owned(), index), node, name, volume };
             all.extend(declared.chain(kept).map(bind));
         }
@@ -83,15 +92,18 @@ impl State {
         name: Option<&str>,
     ) -> Result<BoundVolume, Error> {
         let all = self.volumes_of(record, target)?;
-        let describe = |it: &BoundVolume| {
-            format!("{} of {}", it.name, alloc_name(&record.key.name, &it.slot.0, it.slot.1))
+        let describe = |bound: &BoundVolume| {
+            format!("{} of {}", bound.name, alloc_name(&record.key.name, &bound.slot.0, bound.slot.1))
         };
-        let choices = all.iter().take(10).map(describe).collect::<Vec<_>>().join(", ");
-        let has_name =
-            |it: &&BoundVolume| name.is_none_or(|name| name == it.name || name == it.volume.source.name());
+        let choices = all.iter().take(MAX_CHOICES).map(describe).collect::<Vec<_>>().join(", ");
+
+        let has_name = |bound: &&BoundVolume| {
+            name.is_none_or(|name| name == bound.name || name == bound.volume.source.name())
+        };
         let mut matching = all.iter().filter(has_name);
         match matching.next() {
-            Some(first) if matching.all(|it| it.location() == first.location()) => Ok(first.clone()),
+            // Slots on the same node can share one volume.
+            Some(first) if matching.all(|bound| bound.location() == first.location()) => Ok(first.clone()),
             Some(_) => {
                 let message = format!("`{target}` has several volumes, so name one, or its slot: {choices}");
                 Err(Error::invalid(message))
@@ -116,6 +128,8 @@ impl State {
             let Some(record) = self.jobs.get(&key) else {
                 return Some(Err(Error::not_found(format!("job `{key}` does not exist"))));
             };
+
+            // Without an explicit name, the owner's volume of the same name comes first, and then its only volume.
             let found = self.find_volume(record, owner, Some(volume.as_ref().unwrap_or(name)));
             let found = found.or_else(|_| self.find_volume(record, owner, volume.as_deref()));
             Some(found.map(|found| (name, record.as_ref(), found)))
@@ -127,7 +141,7 @@ impl State {
     pub fn with_borrowed_volumes(&self, namespace: &str, spec: &Group, node: NodeId) -> Option<Group> {
         let mut resolved = None;
         let borrowed = self.borrowed_volumes(namespace, spec).flatten();
-        for (name, _, found) in borrowed.filter(|it| it.2.node == node) {
+        for (name, _, found) in borrowed.filter(|(_, _, found)| found.node == node) {
             let own = resolved.get_or_insert_with(|| spec.clone()).volumes.get_mut(name)?;
             own.source = found.volume.source;
             // A backup of a newly created volume would succeed, and be empty.
@@ -141,19 +155,23 @@ impl State {
     pub fn users_of(&self, node: NodeId, source: &VolumeSource) -> BTreeSet<(JobKey, Slot)> {
         let mut users = BTreeSet::new();
         // A monitoring agent that reads `/` does not depend on the volumes below it.
-        let is_inside = |it: &Volume| {
-            it.source.overlaps(source) && Path::new(it.source.name()).starts_with(source.name())
+        let is_inside = |volume: &Volume| {
+            volume.source.overlaps(source) && Path::new(volume.source.name()).starts_with(source.name())
         };
+
         for (key, record) in self.jobs.iter() {
-            let bound = self.bound_volumes(record).into_iter();
-            let bound =
-                bound.filter(|it| it.node == node && it.volume.source.overlaps(source)).map(|it| it.slot);
-            let live = self.live_allocs(record).filter(|it| it.node == node);
-            let live = live.filter(|it| {
-                !it.lost && record.spec_of(it).is_some_and(|spec| spec.volumes.values().any(is_inside))
-            });
-            let live = live.map(|alloc| (alloc.group.to_string(), record.data_slot(alloc.index)));
-            users.extend(bound.chain(live).map(|slot| (key.clone(), slot)));
+            for bound in self.bound_volumes(record) {
+                if bound.node == node && bound.volume.source.overlaps(source) {
+                    users.insert((key.clone(), bound.slot));
+                }
+            }
+
+            for alloc in self.live_allocs(record).filter(|alloc| alloc.node == node && !alloc.lost) {
+                if record.spec_of(alloc).is_some_and(|spec| spec.volumes.values().any(is_inside)) {
+                    let slot = (alloc.group.to_string(), record.data_slot(alloc.index));
+                    users.insert((key.clone(), slot));
+                }
+            }
         }
         users
     }

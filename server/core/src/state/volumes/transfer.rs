@@ -155,12 +155,12 @@ impl Transfer {
     /// Returns whether a restore has left the slots' data as it was, or replaced it completely.
     #[must_use]
     pub fn has_intact_data(&self) -> bool {
-        self.from == self.to && self.writers.values().all(|it| *it == Writer::Completed)
+        self.from == self.to && self.writers.values().all(|writer| *writer == Writer::Completed)
     }
 
     /// Returns whether a slot of the job takes part. A later version may have given the volumes to another group.
-    fn covers(&self, record: &JobRecord, (group, spec): (&str, &Group), index: u32) -> bool {
-        let has_volume = |own: &Volume| self.volumes.iter().any(|it| it.source.overlaps(&own.source));
+    fn covers(&self, record: &JobRecord, group: &str, spec: &Group, index: u32) -> bool {
+        let has_volume = |own: &Volume| self.volumes.iter().any(|volume| volume.source.overlaps(&own.source));
         let may_be_here =
             record.bound_node(group, index).is_none_or(|node| node == self.from || node == self.to);
         self.slots.contains(&(group.to_owned(), record.data_slot(index)))
@@ -177,6 +177,7 @@ impl Transfer {
         self.phase == Phase::Restoring && self.restore.as_deref().is_none_or(is_chosen)
     }
 
+    /// Returns what the current phase allows the allocations that mount the volumes of `record`.
     fn access(&self, record: &JobRecord, is_batch: bool) -> Access {
         let key = &record.key;
         let moving = || format!("the volumes of `{key}` are moving to another node");
@@ -203,7 +204,10 @@ impl JobRecord {
 
     #[must_use]
     pub fn active_transfer(&self) -> Option<&Transfer> {
-        self.volumes.transfer.as_deref().filter(|it| !matches!(it.phase, Phase::Done | Phase::Failed))
+        self.volumes
+            .transfer
+            .as_deref()
+            .filter(|transfer| !matches!(transfer.phase, Phase::Done | Phase::Failed))
     }
 
     /// Rejects a command that must not overlap with a transfer.
@@ -223,20 +227,24 @@ impl JobRecord {
                     && (new.placement.node.is_none() || new.placement.node == old.placement.node)
             })
         };
-        self.active_transfer().filter(|it| it.phase.is_restore() && !it.slots.iter().all(is_same))?;
+
+        let transfer = self.active_transfer()?;
+        if !transfer.phase.is_restore() || transfer.slots.iter().all(is_same) {
+            return None;
+        }
         self.reject_if_transferring()
     }
 
-    /// Changes the pins of the transfer's groups from one node to another, given by name. This includes the earlier
-    /// versions, which could not start after a revert otherwise.
-    pub(crate) fn move_pins(&mut self, slots: &BTreeSet<Slot>, from: (NodeId, &str), to: &str) {
+    /// Changes the pins of the slots' groups from one node to another. A pin has a node's name or ID. This includes the
+    /// earlier versions, which could not start after a revert otherwise.
+    pub(crate) fn move_pins(&mut self, slots: &BTreeSet<Slot>, from: NodeId, from_name: &str, to_name: &str) {
         for version in &mut self.versions {
             for (name, _) in slots {
                 let pin = version.job.groups.get(name).and_then(|group| group.placement.node.as_ref());
-                if pin.is_some_and(|pin| pin == from.1 || pin.parse() == Ok(from.0))
+                if pin.is_some_and(|pin| pin == from_name || pin.parse() == Ok(from))
                     && let Some(group) = Arc::make_mut(&mut Arc::make_mut(version).job).groups.get_mut(name)
                 {
-                    group.placement.node = Some(to.to_owned());
+                    group.placement.node = Some(to_name.to_owned());
                 }
             }
         }
@@ -246,28 +254,32 @@ impl JobRecord {
 impl State {
     /// Decides whether and where a slot may run, given the transfers of its own volumes and of those with `of`.
     #[must_use]
-    pub fn volume_access(&self, record: &JobRecord, (group, spec): (&str, &Group), index: u32) -> Access {
-        if let Some(own) = record.active_transfer().filter(|it| it.covers(record, (group, spec), index)) {
+    pub fn volume_access(&self, record: &JobRecord, group: &str, spec: &Group, index: u32) -> Access {
+        if let Some(own) = record.active_transfer().filter(|own| own.covers(record, group, spec, index)) {
             return own.access(record, spec.kind.is_batch());
         }
+
         let mut node = None;
         for borrowed in self.borrowed_volumes(&record.key.namespace, spec) {
             let (name, owner, found) = match borrowed {
                 Ok(borrowed) => borrowed,
                 Err(error) => return Access::Wait(format!("it mounts a volume of another job, but {error}")),
             };
+
             let mut processes = spec.tasks.values().filter(|task| task.container().is_none());
             if found.volume.is_docker()
-                && processes.any(|task| task.mounts.iter().any(|it| it.volume == *name))
+                && processes.any(|task| task.mounts.iter().any(|mount| mount.volume == *name))
             {
                 let reason = format!("`{name}` is a Docker volume, which only a container can mount");
                 return Access::Wait(reason);
             }
+
             if node.or(record.bound_node(group, index)).is_some_and(|node| node != found.node) {
                 return Access::Wait("the volumes that it mounts are on different nodes".to_owned());
             }
             node = Some(found.node);
-            let transfer = owner.active_transfer().filter(|it| it.slots.contains(&found.slot));
+
+            let transfer = owner.active_transfer().filter(|transfer| transfer.slots.contains(&found.slot));
             if matches!(spec.volumes[name].source, VolumeSource::Of { restore: true, .. }) {
                 if transfer.is_some_and(|transfer| transfer.admits(&record.key, &found.volume)) {
                     continue;
@@ -278,8 +290,10 @@ impl State {
                 );
                 return Access::Stop(reason);
             }
+
             let Some(transfer) = transfer else { continue };
             match transfer.access(owner, spec.kind.is_batch()) {
+                // A reader does not disturb an export.
                 _ if transfer.phase == Phase::Exporting && spec.volumes[name].read_only => {}
                 Access::Anywhere => {}
                 blocked => return blocked,
@@ -301,7 +315,8 @@ impl State {
             live.filter_map(move |alloc| Some((alloc, job.spec_of(alloc)?)))
         };
         let own =
-            live(record).filter(|(alloc, spec)| transfer.covers(record, (&alloc.group, spec), alloc.index));
+            live(record).filter(|(alloc, spec)| transfer.covers(record, &alloc.group, spec, alloc.index));
+
         let others =
             self.dependents.of(&record.key).filter_map(|key| self.jobs.get(key)).flat_map(|job| live(job));
         let borrows = |(_, spec): &(&Alloc, &Group)| {

@@ -56,7 +56,8 @@ impl State {
     #[must_use]
     pub fn successor_of(&self, copy: &UnboundVolume) -> Option<NodeId> {
         let record = self.jobs.get(&copy.job)?;
-        record.bound_node(&copy.slot.0, copy.slot.1)
+        let (group, index) = &copy.slot;
+        record.bound_node(group, *index)
     }
 
     /// Returns why an unbound copy may have data that no other copy has, even if its successor is intact.
@@ -81,7 +82,8 @@ impl State {
         });
     }
 
-    /// A released slot may return to its data for as long as it has no other. Several could get each other's data.
+    /// Returns whether a released slot may start on this copy again. That requires that all released slots of its group
+    /// have left `node`, because otherwise they could get each other's data.
     fn may_return_to(&self, copy: &UnboundVolume, node: NodeId) -> bool {
         let Some(released) = self.jobs.get(&copy.job).map(|record| &record.volumes.released) else {
             return false;
@@ -89,12 +91,16 @@ impl State {
         let mut of_group = released.iter().filter(|((group, _), _)| *group == copy.slot.0);
         copy.reason == Unbound::Replaced
             && released.contains_key(&copy.slot)
-            && of_group.all(|(_, left)| *left == node)
+            && of_group.all(|(_, former_node)| *former_node == node)
     }
 
     /// Returns the nodes on which `spec` would start with an old or incomplete copy of its data.
     #[must_use]
     pub fn nodes_with_stale_data(&self, namespace: &str, spec: &Group) -> BTreeSet<NodeId> {
+        if spec.kind.is_per_node() {
+            return BTreeSet::new();
+        }
+
         let names = spec.data_volumes().map(|volume| volume.source.name().to_owned());
         let copies = names.flat_map(|name| {
             self.volumes.unbound.range((name.clone(), NodeId(0))..=(name, NodeId(u64::MAX)))
@@ -105,6 +111,6 @@ impl State {
                 && !self.may_return_to(copy, *node)
         };
         let stale = copies.filter(|((_, node), copy)| is_stale(node, copy));
-        stale.filter(|_| !spec.kind.is_per_node()).map(|((_, node), _)| *node).collect()
+        stale.map(|((_, node), _)| *node).collect()
     }
 }

@@ -18,32 +18,46 @@ const JOBS_NAMED: usize = 5;
 /// Beyond this many unbound volumes, those of further purged jobs are not listed.
 const MAX_UNBOUND: usize = 10_000;
 
+/// A copy of one binding.
+struct SlotBinding {
+    group: String,
+    index: u32,
+    node: NodeId,
+}
+
 impl State {
     /// Binds the slot to the allocation's node once the allocation has started with local volumes.
     /// Idempotent.
     pub(in crate::state) fn bind_volumes(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get(id).filter(|alloc| self.has_data(alloc)) else { return };
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
+
         let slot = record.data_slot(alloc.index);
         let is_first = record.volumes.get(&alloc.group, slot) != Some(alloc.node);
         record.volumes.bind(&alloc.group, slot, alloc.node, alloc.kept_volumes());
+        if !is_first {
+            return;
+        }
+
         // The group may have been renamed while the allocation was starting.
-        if is_first
-            && !record.current().job.groups.contains_key(&*alloc.group)
+        if !record.current().job.groups.contains_key(&*alloc.group)
             && let Some(version) = record.version(alloc.version).cloned()
         {
             record.inherit_bindings(&version);
         }
-        if is_first {
-            let (key, node) = (alloc.job.clone(), alloc.node);
-            self.claim_volumes(&key, node);
-        }
+
+        let key = alloc.job.clone();
+        let node = alloc.node;
+        self.claim_volumes(&key, node);
     }
 
     /// Removes the volumes that the job is bound to on `node` from the unbound ones.
     pub(super) fn claim_volumes(&mut self, key: &JobKey, node: NodeId) {
-        let Some(record) = self.jobs.get(key).filter(|_| !self.volumes.unbound.is_empty()) else { return };
-        for bound in self.bound_volumes(record).into_iter().filter(|it| it.node == node) {
+        if self.volumes.unbound.is_empty() {
+            return;
+        }
+        let Some(record) = self.jobs.get(key) else { return };
+        for bound in self.bound_volumes(record).into_iter().filter(|bound| bound.node == node) {
             self.volumes.unbound.remove(&bound.location());
         }
     }
@@ -52,9 +66,12 @@ impl State {
     pub(in crate::state) fn unbind_purged_volumes(&mut self, key: &JobKey) {
         let Some(record) = self.jobs.get(key).cloned() else { return };
         self.end_lineage(key);
-        let restore = record.active_transfer().filter(|it| it.phase.is_restore());
+
+        let restore = record.active_transfer().filter(|transfer| transfer.phase.is_restore());
         for bound in self.bound_volumes(&record) {
-            if restore.is_some_and(|it| it.slots.contains(&bound.slot) && !it.has_intact_data()) {
+            if restore
+                .is_some_and(|transfer| transfer.slots.contains(&bound.slot) && !transfer.has_intact_data())
+            {
                 self.unbind(key, bound, Unbound::Uncertain);
             } else if self.volumes.unbound.len() < MAX_UNBOUND {
                 self.unbind(key, bound, Unbound::Purged);
@@ -70,6 +87,7 @@ impl State {
         }
     }
 
+    /// Lists a volume as unbound data. A copy of unknown content gets no identity.
     pub(super) fn unbind(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
         let location = bound.location();
         let id = self.jobs.get(job).and_then(|record| record.volumes.ids.get(&location).copied());
@@ -154,15 +172,17 @@ impl State {
 
     /// Rejects a rebinding that could start a slot on incomplete data.
     fn reject_if_incomplete(&self, record: &JobRecord, to: Option<NodeId>) -> Option<Rejection> {
-        record.reject_if_transferring().or_else(|| {
-            let mut unbound = self.volumes.unbound.iter().filter(|((_, node), _)| Some(*node) == to);
-            let ((name, node), _) =
-                unbound.find(|(_, it)| it.job == *record.key && it.reason == Unbound::Incomplete)?;
-            let node = self.node_name(*node);
-            let hint =
-                format!("omit `--no-copy`, or delete it with `minijob volume rm {name} --node {node}`");
-            Some(Rejection::refused(format!("the copy of {name} on {node} is incomplete")).hint(hint))
-        })
+        if let Some(rejection) = record.reject_if_transferring() {
+            return Some(rejection);
+        }
+
+        let mut on_target = self.volumes.unbound.iter().filter(|((_, node), _)| Some(*node) == to);
+        let ((name, node), _) =
+            on_target.find(|(_, copy)| copy.job == *record.key && copy.reason == Unbound::Incomplete)?;
+
+        let node = self.node_name(*node);
+        let hint = format!("omit `--no-copy`, or delete it with `minijob volume rm {name} --node {node}`");
+        Some(Rejection::refused(format!("the copy of {name} on {node} is incomplete")).hint(hint))
     }
 
     /// Rebinds the selected empty slots to another node, or releases their bindings. This only affects
@@ -170,7 +190,8 @@ impl State {
     pub(in crate::state) fn rebind_volumes(
         &mut self,
         key: &JobKey,
-        (group, index): (Option<&str>, Option<u32>),
+        group: Option<&str>,
+        index: Option<u32>,
         to: Option<NodeId>,
         actor: &str,
         changes: &mut Changes,
@@ -180,21 +201,27 @@ impl State {
             self.require_node(node)?;
         }
         fail_on(self.reject_if_incomplete(record, to))?;
+
         let is_selected = |(name, slot, _): &(&str, u32, NodeId)| {
             group.is_none_or(|group| group == *name) && index.is_none_or(|index| index == *slot)
         };
-        let is_filled = |(name, slot, _): &(String, u32, NodeId)| {
-            let filled = record.filled.get(name.as_str());
-            filled.is_some_and(|filled| filled.contains_key(slot) || record.current().job.has_runs())
+        // The runs of a job share their data, so any run fills all slots of its group.
+        let is_filled = |binding: &SlotBinding| {
+            let filled = record.filled.get(binding.group.as_str());
+            filled
+                .is_some_and(|filled| filled.contains_key(&binding.index) || record.current().job.has_runs())
         };
         let selected = record.volumes.iter().filter(is_selected);
-        let (filled, free): (Vec<_>, Vec<_>) =
-            selected.map(|(name, slot, node)| (name.to_owned(), slot, node)).partition(is_filled);
+        let selected =
+            selected.map(|(group, index, node)| SlotBinding { group: group.to_owned(), index, node });
+        let (filled, free): (Vec<_>, Vec<_>) = selected.partition(is_filled);
+
         // Otherwise only some bindings would change, and the operator would not notice until the other slots
         // block.
-        let is_stopping = |it: &Alloc| record.stopped || it.desired != Desired::Run;
-        let mut occupants = filled.iter().filter_map(|(name, slot, _)| self.occupant(record, name, *slot));
-        if let Some(stopping) = occupants.find(|it| is_stopping(it)) {
+        let is_stopping = |alloc: &Alloc| record.stopped || alloc.desired != Desired::Run;
+        let mut occupants =
+            filled.iter().filter_map(|binding| self.occupant(record, &binding.group, binding.index));
+        if let Some(stopping) = occupants.find(|alloc| is_stopping(alloc)) {
             let message = format!("{} is still stopping: its volumes are in use", stopping.name());
             let hint = format!("try again when `minijob status {key}` shows that it has stopped");
             return Err(Rejection::refused(message).hint(hint));
@@ -204,34 +231,42 @@ impl State {
             let hint = format!("stop the job first with `minijob stop {key}`");
             return Err(Rejection::refused(message).hint(hint));
         }
-        let moved: Vec<_> = free.into_iter().filter(|(.., node)| Some(*node) != to).collect();
+
+        let moved: Vec<_> = free.into_iter().filter(|binding| Some(binding.node) != to).collect();
         if let Some(node) = to {
             let mut after = record.as_ref().clone();
-            moved.iter().for_each(|(name, slot, _)| after.volumes.bind(name, *slot, node, []));
+            for binding in &moved {
+                after.volumes.bind(&binding.group, binding.index, node, []);
+            }
             fail_on(self.reject_if_data_spread(&after))?;
         }
+
         self.change_bindings(key, &moved, to, actor, changes);
         Ok(self.job_written(key, !moved.is_empty()))
     }
 
+    /// `moved` has the bindings as they were before.
     fn change_bindings(
         &mut self,
         key: &JobKey,
-        moved: &[(String, u32, NodeId)],
+        moved: &[SlotBinding],
         to: Option<NodeId>,
         actor: &str,
         changes: &mut Changes,
     ) {
         let before = self.jobs.get(key).map(|record| self.bound_volumes(record)).unwrap_or_default();
-        for (name, slot, from) in moved {
+
+        for SlotBinding { group, index, node: from } in moved {
             if let Some(record) = self.jobs.get_mut(key) {
                 match to {
-                    Some(node) => record.volumes.bind(name, *slot, node, None),
-                    None => record.volumes.release(name, *slot),
+                    Some(node) => record.volumes.bind(group, *index, node, None),
+                    None => record.volumes.release(group, *index),
                 }
             }
-            let subject = Subject { group: Some(name.clone()), index: Some(*slot), ..Subject::job(key) };
-            let (slot_name, from) = (alloc_name(&key.name, name, *slot), self.node_name(*from));
+
+            let subject = Subject { group: Some(group.clone()), index: Some(*index), ..Subject::job(key) };
+            let slot_name = alloc_name(&key.name, group, *index);
+            let from = self.node_name(*from);
             let text = match to.map(|node| self.node_name(node)) {
                 Some(node) => format!("{actor} rebound the volumes of {slot_name} from {from} to {node}"),
                 None => format!(
@@ -246,31 +281,47 @@ impl State {
         }
 
         self.leave_volumes(key, before);
-        let Some(to) = to else { return };
-        for (name, slot, from) in moved {
-            let [from_name, to_name] = [*from, to].map(|node| self.node_name(node));
-            let is_left = |(group, _, node): (&str, u32, NodeId)| group == name && node == *from;
-            if let Some(record) = self.jobs.get_mut(key).filter(|it| !it.volumes.iter().any(is_left)) {
-                record.move_pins(&[(name.clone(), *slot)].into(), (*from, &from_name), &to_name);
-            }
+        if let Some(to) = to {
+            self.move_vacated_pins(key, moved, to);
+            self.claim_volumes(key, to);
         }
-        self.claim_volumes(key, to);
     }
 
-    /// Lists those of a job's earlier volumes as old copies that no slot is bound to anymore.
-    fn leave_volumes(&mut self, key: &JobKey, before: Vec<BoundVolume>) {
-        let mut still_bound = Vec::new();
-        for (job, record) in self.jobs.iter() {
-            still_bound.extend(self.bound_volumes(record).iter().map(|bound| (job == key, bound.location())));
-        }
-
-        for left in &before {
-            if still_bound.iter().all(|(_, location)| *location != left.location()) {
-                self.unbind(key, left.clone(), Unbound::Replaced);
+    /// Moves the pin of each group that has no slot left on its former node.
+    fn move_vacated_pins(&mut self, key: &JobKey, moved: &[SlotBinding], to: NodeId) {
+        let to_name = self.node_name(to);
+        for SlotBinding { group, index, node: from } in moved {
+            let from_name = self.node_name(*from);
+            let stays = |(other, _, node): (&str, u32, NodeId)| other == group && node == *from;
+            if let Some(record) = self.jobs.get_mut(key)
+                && !record.volumes.iter().any(stays)
+            {
+                record.move_pins(&[(group.clone(), *index)].into(), *from, &from_name, &to_name);
             }
         }
+    }
+
+    /// Lists each of a job's earlier volumes as an old copy if no slot of any job is bound to it anymore, and forgets
+    /// its identity if no slot of this job is.
+    fn leave_volumes(&mut self, key: &JobKey, before: Vec<BoundVolume>) {
+        let mut bound_by_any = Vec::new();
+        let mut bound_by_job = Vec::new();
+        for (job, record) in self.jobs.iter() {
+            for bound in self.bound_volumes(record) {
+                bound_by_any.push(bound.location());
+                if job == key {
+                    bound_by_job.push(bound.location());
+                }
+            }
+        }
+
+        // `unbind` copies the identity, so it comes first.
+        for left in before.iter().filter(|left| !bound_by_any.contains(&left.location())) {
+            self.unbind(key, left.clone(), Unbound::Replaced);
+        }
+
         let Some(record) = self.jobs.get_mut(key) else { return };
-        for left in before.iter().filter(|left| !still_bound.contains(&(true, left.location()))) {
+        for left in before.iter().filter(|left| !bound_by_job.contains(&left.location())) {
             record.volumes.ids.remove(&left.location());
         }
     }
@@ -301,6 +352,7 @@ impl State {
         };
         let jobs = self.jobs.keys_where(is_bound);
         let first = jobs.first()?;
+
         let named = list_some(&jobs.iter().map(|job| format!("`{job}`")).collect::<Vec<_>>(), JOBS_NAMED);
         let message = format!(
             "node {name} holds volumes of {named}, which would start on another node without that data"

@@ -10,6 +10,7 @@ use crate::state::volumes::{Evacuation, Transfer};
 use crate::state::{Changes, DrainStep, State};
 
 impl State {
+    /// Replaces an earlier evacuation of the node. Always returns `true`, for a changed state.
     pub(in crate::state) fn begin_evacuation(
         &mut self,
         node: NodeId,
@@ -18,7 +19,8 @@ impl State {
     ) -> bool {
         let text =
             format!("{} started moving the volumes off node {}", evacuation.actor, self.node_name(node));
-        if !self.cancel_evacuation(node, changes) {
+        let was_evacuating = self.cancel_evacuation(node, changes);
+        if !was_evacuating {
             self.record(changes, EventDraft::info(EventKind::NodeDrainStarted, Subject::node(node), text));
         }
         self.volumes.evacuations.insert(node, evacuation);

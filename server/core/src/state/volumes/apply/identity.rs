@@ -17,7 +17,8 @@ impl State {
         data: DataIds,
         changes: &mut Changes,
     ) {
-        if (!before.has_started() && after.has_started()) || before.kept_volumes().ne(after.kept_volumes()) {
+        let has_just_started = !before.has_started() && after.has_started();
+        if has_just_started || before.kept_volumes().ne(after.kept_volumes()) {
             self.bind_volumes(after.id);
         }
         self.observe_data(after.id, data, changes);
@@ -27,9 +28,10 @@ impl State {
     /// Records the data of the volumes that an allocation has used for the first time. A report never changes a known
     /// identity.
     fn observe_data(&mut self, id: AllocId, mut reported: DataIds, changes: &mut Changes) {
-        let Some(alloc) = self.allocs.get(id).filter(|alloc| !alloc.lost && !reported.is_empty()) else {
+        if reported.is_empty() {
             return;
-        };
+        }
+        let Some(alloc) = self.allocs.get(id).filter(|alloc| !alloc.lost) else { return };
         let Some(record) = self.jobs.get(&alloc.job) else { return };
         let Some(spec) = record.spec_of(alloc) else { return };
 

@@ -20,6 +20,7 @@ impl State {
     pub fn check_restore(&self, record: &JobRecord, transfer: &Transfer) -> Result<(), Rejection> {
         match transfer.restore.as_ref().map(|restore| &restore.source) {
             None | Some(Source::Manual) => self.check_unused(record, transfer),
+            // The run starts only in a copy of the state, as a test.
             Some(source) => self.clone().start_source(source, &mut Changes::default()).map(drop),
         }
     }
@@ -53,7 +54,7 @@ impl State {
         self.list_old_copies(key, &transfer, kept);
         if transfer.from != transfer.to {
             self.switch_node(key, &transfer, transfer.from, transfer.to);
-            self.mark_copy(key, &transfer, transfer.from, Unbound::Replaced);
+            self.list_copy(key, &transfer, transfer.from, Unbound::Replaced);
         }
         Ok(Transfer {
             phase: Phase::Restoring,
@@ -62,11 +63,13 @@ impl State {
         })
     }
 
+    /// Lists the data that the restore has set aside from `volumes`.
     fn list_old_copies(&mut self, key: &JobKey, transfer: &Transfer, volumes: &[Volume]) {
         let Some(restore) = &transfer.restore else { return };
         let bound = self.jobs.get(key).map(|record| self.bound_volumes(record)).unwrap_or_default();
         for volume in volumes {
-            let user = bound.iter().find(|it| it.volume == *volume && transfer.slots.contains(&it.slot));
+            let user =
+                bound.iter().find(|user| user.volume == *volume && transfer.slots.contains(&user.slot));
             let copy = UnboundVolume {
                 job: key.clone(),
                 slot: user.map(|user| user.slot.clone()).unwrap_or_default(),
@@ -91,6 +94,7 @@ impl State {
             if restore.starts_job {
                 self.start_job(key, ACTOR, changes)?;
             }
+
             let mut names: Vec<String> =
                 restore.volumes.iter().map(|volume| restore.old_copy(volume)).collect();
             names.retain(|name| self.volumes.unbound(name, transfer.to).is_some());
@@ -152,7 +156,7 @@ impl State {
             }
         } else if self.nodes.get(&to).is_some() {
             self.list_old_copies(key, &transfer, &restore.volumes);
-            self.mark_copy(key, &transfer, to, Unbound::Uncertain);
+            self.list_copy(key, &transfer, to, Unbound::Uncertain);
         }
 
         let has_previous_data = if from == to { is_reverted } else { self.nodes.get(&from).is_some() };
@@ -180,6 +184,7 @@ impl State {
             let Some(restore) = &mut transfer.restore else { continue };
 
             "the cluster was restored from a snapshot".clone_into(&mut restore.failure);
+            // In the other phases, the job may have run on the target since, so it must not return to the source.
             if transfer.phase != Phase::Emptying && transfer.phase != Phase::Reverting {
                 transfer.from = transfer.to;
             }

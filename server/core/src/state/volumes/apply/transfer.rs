@@ -13,6 +13,7 @@ use crate::state::volumes::{BoundVolume, Phase, Step, Transfer, Unbound, Writer}
 use crate::state::{Changes, JobRecord, Rejection, State};
 
 impl State {
+    /// Applies a step to the transfer with this ID. A step that does not fit its phase is rejected.
     pub(in crate::state) fn step_transfer(
         &mut self,
         key: &JobKey,
@@ -22,46 +23,17 @@ impl State {
     ) -> ApplyResult {
         let record = self.require_job(key)?.clone();
         let is_event = matches!(step, Step::Begin(_) | Step::Finish(_) | Step::Fail(_) | Step::Reverted);
-        let next = match (step, record.active_transfer().filter(|it| it.id == id).cloned()) {
-            (Step::Begin(transfer), _) => self.begin_transfer(&record, transfer),
-            (Step::Advance(phase, message), Some(it)) if it.phase.is_move() => {
-                if it.phase == Phase::Checking {
-                    self.mark_copy(key, &it, it.to, Unbound::Incomplete);
-                }
-                Ok(Transfer { phase, message, ..it })
-            }
-            (Step::Advance(phase, message), Some(it)) if it.phase == phase => Ok(Transfer { message, ..it }),
-            (Step::Emptied(kept), Some(it)) if it.phase == Phase::Emptying => {
-                self.begin_filling(&record, it, &kept, changes)
-            }
-            (Step::Reverted, Some(it)) if it.phase == Phase::Reverting => {
-                Ok(self.end_failed_restore(key, it, true, changes))
-            }
-            (Step::Import(name), Some(mut it)) if it.phase == Phase::Restoring && it.awaits_user() => {
-                it.writers.insert(name, Writer::Import);
-                self.check_unused(&record, &it).map(|()| Transfer { phase: Phase::Importing, ..it })
-            }
-            (Step::Imported(name, writer), Some(mut it)) if it.phase == Phase::Importing => {
-                it.writers.remove(&name);
-                it.writers.extend(writer.map(|writer| (name, writer)));
-                Ok(Transfer { phase: Phase::Restoring, ..it })
-            }
-            (Step::Finish(ids), Some(it)) => self.finish_transfer(&record, it, ids, changes),
-            (Step::Fail(cause), Some(it)) if it.restore.is_some() => {
-                Ok(self.fail_restore(key, it, cause, changes))
-            }
-            (Step::Fail(cause), Some(it)) => self.fail_transfer(it, &cause),
-            _ => Err(record
-                .reject_if_transferring()
-                .unwrap_or_else(|| Rejection::refused("the operation was interrupted"))),
-        }?;
+        let next = self.next_transfer(&record, key, id, step, changes)?;
+
         if is_event {
             let severity = if next.phase == Phase::Failed { Severity::Warning } else { Severity::Info };
             let text = format!("job `{key}`: {}", next.message);
             let event = EventDraft::info(EventKind::DataMoved, Subject::job(key), text);
             self.record(changes, event.severity(severity));
         }
+
         if let Some(record) = self.jobs.get_mut(key) {
+            // The time of a transfer must not count against the progress deadline.
             if is_event && record.current().deployment.status() == DeploymentStatus::Running {
                 record.deployment_mut().progress_at = self.now;
             }
@@ -69,6 +41,60 @@ impl State {
         }
         changes.jobs.insert(key.clone());
         Ok(self.job_written(key, true))
+    }
+
+    /// Returns the transfer after `step`, and makes the step's changes to the bindings and the unbound volumes.
+    fn next_transfer(
+        &mut self,
+        record: &JobRecord,
+        key: &JobKey,
+        id: u64,
+        step: Step,
+        changes: &mut Changes,
+    ) -> Result<Transfer, Rejection> {
+        let active = record.active_transfer().filter(|active| active.id == id).cloned();
+        match (step, active) {
+            (Step::Begin(transfer), _) => self.begin_transfer(record, transfer),
+            (Step::Advance(phase, message), Some(active)) if active.phase.is_move() => {
+                // From now on, the move writes to the target.
+                if active.phase == Phase::Checking {
+                    self.list_copy(key, &active, active.to, Unbound::Incomplete);
+                }
+                Ok(Transfer { phase, message, ..active })
+            }
+            (Step::Advance(phase, message), Some(active)) if active.phase == phase => {
+                Ok(Transfer { message, ..active })
+            }
+            (Step::Emptied(kept), Some(active)) if active.phase == Phase::Emptying => {
+                self.begin_filling(record, active, &kept, changes)
+            }
+            (Step::Reverted, Some(active)) if active.phase == Phase::Reverting => {
+                Ok(self.end_failed_restore(key, active, true, changes))
+            }
+            (Step::Import(name), Some(mut active))
+                if active.phase == Phase::Restoring && active.awaits_user() =>
+            {
+                active.writers.insert(name, Writer::Import);
+                self.check_unused(record, &active)?;
+                Ok(Transfer { phase: Phase::Importing, ..active })
+            }
+            (Step::Imported(name, writer), Some(mut active)) if active.phase == Phase::Importing => {
+                match writer {
+                    Some(writer) => active.writers.insert(name, writer),
+                    None => active.writers.remove(&name),
+                };
+                Ok(Transfer { phase: Phase::Restoring, ..active })
+            }
+            (Step::Finish(ids), Some(active)) => self.finish_transfer(record, active, ids, changes),
+            (Step::Fail(cause), Some(active)) if active.restore.is_some() => {
+                Ok(self.fail_restore(key, active, cause, changes))
+            }
+            (Step::Fail(cause), Some(active)) => self.fail_transfer(active, &cause),
+            _ => {
+                let busy = record.reject_if_transferring();
+                Err(busy.unwrap_or_else(|| Rejection::refused("the operation was interrupted")))
+            }
+        }
     }
 
     fn begin_transfer(&self, record: &JobRecord, transfer: Transfer) -> Result<Transfer, Rejection> {
@@ -92,13 +118,14 @@ impl State {
     ) -> Result<Transfer, Rejection> {
         self.check_unused(record, &transfer)?;
         let key = &*record.key;
-        let [from, to] = [transfer.from, transfer.to].map(|node| self.node_name(node));
+        let from = self.node_name(transfer.from);
+        let to = self.node_name(transfer.to);
 
         let mut message = match transfer.phase {
             Phase::Switching => {
                 self.check_plan(record, &transfer)?;
                 self.switch_node(key, &transfer, transfer.from, transfer.to);
-                self.mark_copy(key, &transfer, transfer.from, Unbound::Old);
+                self.list_copy(key, &transfer, transfer.from, Unbound::Old);
                 format!("volumes moved to {to}; the old copy stays on {from} until `minijob volume rm`")
             }
             Phase::Exporting => "export finished".to_owned(),
@@ -108,6 +135,7 @@ impl State {
             }
             _ => return Err(Rejection::refused(format!("the volumes are busy: {}", transfer.message))),
         };
+
         let mut groups = transfer.slots.iter().filter_map(|(group, _)| record.spec(group));
         if transfer.from != transfer.to && groups.any(|spec| spec.placement.node.is_some()) {
             message += &format!("; the job is now pinned to {to}, so update `node` if its file sets it");
@@ -124,7 +152,10 @@ impl State {
             Phase::Exporting => "export",
             // The user must be able to go on without this node. Its agent has removed the mark of half-replaced data.
             Phase::Restoring | Phase::Importing if !self.nodes.is_up(transfer.to) => "import",
-            Phase::Restoring | Phase::Importing => check_complete(&transfer).map(|()| "import")?,
+            Phase::Restoring | Phase::Importing => {
+                check_complete(&transfer)?;
+                "import"
+            }
             _ => "move",
         };
         let message = format!("the {noun} did not finish, and the job keeps its data on {from}: {cause}");
@@ -133,15 +164,17 @@ impl State {
 
     /// Fails if the state has changed since the transfer was planned.
     fn check_plan(&self, record: &JobRecord, transfer: &Transfer) -> Result<(), Rejection> {
-        let is_planned = |it: &BoundVolume| {
-            it.node == transfer.from
-                && transfer.volumes.iter().any(|volume| volume.source.overlaps(&it.volume.source))
+        let is_planned = |bound: &BoundVolume| {
+            bound.node == transfer.from
+                && transfer.volumes.iter().any(|volume| volume.source.overlaps(&bound.volume.source))
         };
-        let bound = self.bound_volumes(record);
-        if record.current().version != transfer.version
-            || self.nodes.get(&transfer.to).is_none()
-            || !bound.iter().all(|it| is_planned(it) == transfer.slots.contains(&it.slot))
-        {
+        let has_same_slots = self
+            .bound_volumes(record)
+            .iter()
+            .all(|bound| is_planned(bound) == transfer.slots.contains(&bound.slot));
+        let has_target = self.nodes.get(&transfer.to).is_some();
+
+        if record.current().version != transfer.version || !has_target || !has_same_slots {
             return Err(Rejection::refused("the job or its volumes have changed meanwhile").hint("try again"));
         }
         Ok(())
@@ -155,14 +188,16 @@ impl State {
 
     /// Moves the bindings and the pins of the slots to another node.
     pub(super) fn switch_node(&mut self, key: &JobKey, transfer: &Transfer, from: NodeId, to: NodeId) {
-        let [from_name, to_name] = [from, to].map(|node| self.node_name(node));
+        let from_name = self.node_name(from);
+        let to_name = self.node_name(to);
         let Some(record) = self.jobs.get_mut(key) else { return };
+
         for (group, index) in &transfer.slots {
             if record.volumes.get(group, *index).is_some() {
                 record.volumes.bind(group, *index, to, []);
             }
         }
-        record.move_pins(&transfer.slots, (from, &from_name), &to_name);
+        record.move_pins(&transfer.slots, from, &from_name, &to_name);
     }
 
     /// Makes the volumes on `node` the only ones on which the slots may run. `ids` are their new identities.
@@ -173,20 +208,25 @@ impl State {
         }
 
         // The transfer lists only the outermost of nested paths.
-        let is_moved =
-            |name: &str| transfer.volumes.iter().any(|it| Path::new(name).starts_with(it.source.name()));
+        let is_moved = |name: &str| {
+            transfer.volumes.iter().any(|volume| Path::new(name).starts_with(volume.source.name()))
+        };
         let is_replaced = |name: &str| ids.keys().any(|outer| Path::new(name).starts_with(outer));
         retain(&mut record.volumes.ids, |(name, place), _| {
-            if *place == node { !is_replaced(name) } else { *place != transfer.from || !is_moved(name) }
+            let is_outdated =
+                if *place == node { is_replaced(name) } else { *place == transfer.from && is_moved(name) };
+            !is_outdated
         });
         record.volumes.set_ids(node, ids);
     }
 
-    pub(super) fn mark_copy(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, reason: Unbound) {
+    /// Lists the volumes of a transfer on `node` as unbound data.
+    pub(super) fn list_copy(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, reason: Unbound) {
         let bound = self.jobs.get(key).map(|record| self.bound_volumes(record)).unwrap_or_default();
         for volume in transfer.volumes.iter().cloned() {
-            let user = bound.iter().find(|it| it.volume == volume && transfer.slots.contains(&it.slot));
-            let slot = user.map(|it| &it.slot).or(transfer.slots.first()).cloned().unwrap_or_default();
+            let user = bound.iter().find(|user| user.volume == volume && transfer.slots.contains(&user.slot));
+            // No slot is bound to a path that the job only reads.
+            let slot = user.map(|user| &user.slot).or(transfer.slots.first()).cloned().unwrap_or_default();
             self.unbind(key, BoundVolume { slot, node, name: String::new(), volume }, reason);
         }
     }
@@ -199,6 +239,7 @@ impl State {
             None if transfer.phase.is_restore() => return,
             None => Step::Fail(cause.to_owned()),
         };
+        // A rejected step changes nothing, and the transfer then waits for the user.
         self.step_transfer(key, transfer.id, step, changes).ok();
     }
 
@@ -208,12 +249,14 @@ impl State {
         }
     }
 
-    /// A copy that was incomplete at the time of the backup may since have become the real data. A move must not replace
-    /// it without a confirmation.
+    /// Ends all transfers and evacuations after the cluster was restored from a backup.
     pub(in crate::state) fn interrupt_restored_transfers(&mut self, changes: &mut Changes) {
         self.interrupt_transfers("the cluster was restored from a backup", changes);
         self.abandon_restores(changes);
         self.volumes.evacuations.clear();
+
+        // A copy that was incomplete at the time of the backup may since have become the real data. A move must not
+        // replace it without a confirmation.
         for_each_value(&mut self.volumes.unbound, |copy| {
             if copy.reason == Unbound::Incomplete {
                 Arc::make_mut(copy).reason = Unbound::Replaced;
@@ -224,10 +267,13 @@ impl State {
     /// Records that a new allocation of `job` writes to volumes that are being restored.
     pub(in crate::state) fn note_restore_writer(&mut self, job: &JobKey, spec: &Group, alloc: AllocId) {
         let borrowed = self.borrowed_volumes(&job.namespace, spec).flatten().filter(|(_, owner, found)| {
-            owner.active_transfer().is_some_and(|it| it.phase.is_restore() && it.slots.contains(&found.slot))
+            owner
+                .active_transfer()
+                .is_some_and(|transfer| transfer.phase.is_restore() && transfer.slots.contains(&found.slot))
         });
         let written: Vec<_> =
             borrowed.map(|(_, owner, found)| (owner.key.clone(), found.location())).collect();
+
         for (owner, (name, _)) in written {
             if let Some(transfer) =
                 self.jobs.get_mut(&owner).and_then(|record| record.volumes.transfer.as_mut())
@@ -239,19 +285,28 @@ impl State {
 
     /// Records the success of such an allocation, which may be garbage collected before the restore is finished.
     pub(in crate::state) fn note_restore_result(&mut self, id: AllocId) {
-        let Some(alloc) = self.allocs.get(id).filter(|it| it.state == AllocState::Complete) else { return };
+        let Some(alloc) = self.allocs.get(id).filter(|alloc| alloc.state == AllocState::Complete) else {
+            return;
+        };
         let volumes = self.spec_of(alloc).into_iter().flat_map(|spec| spec.volumes.values());
-        let owners = volumes.filter_map(|it| it.source.owner());
-        for owner in owners.map(|name| JobKey::new(&alloc.job.namespace, name)).collect::<Vec<_>>() {
-            let transfer = self.jobs.get_mut(&owner).and_then(|record| record.volumes.transfer.as_mut());
-            let writers = transfer.into_iter().flat_map(|it| Arc::make_mut(it).writers.values_mut());
-            writers.filter(|it| **it == Writer::Alloc(id)).for_each(|it| *it = Writer::Completed);
+        let owner_names = volumes.filter_map(|volume| volume.source.owner());
+        let owners: Vec<JobKey> = owner_names.map(|name| JobKey::new(&alloc.job.namespace, name)).collect();
+
+        for owner in owners {
+            let Some(record) = self.jobs.get_mut(&owner) else { continue };
+            let Some(transfer) = &mut record.volumes.transfer else { continue };
+            for writer in Arc::make_mut(transfer).writers.values_mut() {
+                if *writer == Writer::Alloc(id) {
+                    *writer = Writer::Completed;
+                }
+            }
         }
     }
 }
 
+/// Fails unless the last writer of each volume has succeeded.
 fn check_complete(transfer: &Transfer) -> Result<(), Rejection> {
-    let Some((name, _)) = transfer.writers.iter().find(|(_, it)| **it != Writer::Completed) else {
+    let Some((name, _)) = transfer.writers.iter().find(|(_, writer)| **writer != Writer::Completed) else {
         return Ok(());
     };
     let message = format!(
