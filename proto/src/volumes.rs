@@ -116,6 +116,20 @@ pub enum Reply {
     Archive(Bytes),
 }
 
+impl Reply {
+    /// Returns the length of the reply's list, if it is one.
+    #[must_use]
+    pub fn entries(&self) -> Option<usize> {
+        match self {
+            Self::Sizes(list) => Some(list.len()),
+            Self::Inspections(list) => Some(list.len()),
+            Self::Answers(list) => Some(list.len()),
+            Self::States(list) => Some(list.len()),
+            Self::ProbePlaced | Self::ProbeFound(_) | Self::Port(_) | Self::Progress(_) | Self::Archive(_) => None,
+        }
+    }
+}
+
 /// The content of one variant of [`Reply`].
 pub trait FromReply: Sized {
     /// Returns `None` for any other variant.

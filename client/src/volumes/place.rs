@@ -231,7 +231,12 @@ impl Work {
     fn accesses_of_foreign_containers(&self) -> io::Result<Vec<WriteAccess>> {
         let mut accesses = Vec::new();
         if let Some(docker) = self.node.tasks.driver.containers().foreign_containers() {
-            for container in self.wait(async { Ok(docker.running().await.unwrap_or_default()) })? {
+            let containers = self.wait(async {
+                docker.possibly_running().await.map_err(|error| {
+                    io::Error::other(format!("cannot find out whether a container uses the data: {}", error.message))
+                })
+            })?;
+            for container in containers {
                 let writer = format!("container {}", container.name);
                 let storages = container.writes.into_iter();
                 accesses.extend(storages.map(|storage| WriteAccess { writer: writer.clone(), storage }));

@@ -67,7 +67,14 @@ impl Agents {
         volumes: &[Volume],
         operation: Operation,
     ) -> Result<T, Error> {
-        self.start(node, volumes, operation).await?.reply().await
+        let mut running = self.start(node, volumes, operation).await?;
+        let reply = running.next().await?;
+
+        // A caller would skip its checks for the volumes without an entry.
+        if reply.as_ref().and_then(Reply::entries).is_some_and(|entries| entries != volumes.len()) {
+            return Err(running.bad_reply("it does not have one entry for each volume"));
+        }
+        running.expect(reply)
     }
 
     /// Runs an operation until its first reply, which is discarded, or until it ends.
@@ -132,6 +139,10 @@ impl Running {
     /// Returns the next reply, which must have this type. Cancel safe.
     pub(super) async fn reply<T: FromReply>(&mut self) -> Result<T, Error> {
         let reply = self.next().await?;
+        self.expect(reply)
+    }
+
+    fn expect<T: FromReply>(&self, reply: Option<Reply>) -> Result<T, Error> {
         reply.and_then(T::from_reply).ok_or_else(|| self.bad_reply("it is missing or has another type"))
     }
 

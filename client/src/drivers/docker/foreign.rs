@@ -34,6 +34,21 @@ impl ForeignContainers {
         self.list("status", &["running", "paused"]).await.map_err(unavailable)
     }
 
+    /// Like [`Self::running`], but a node without Docker has no containers, and neither has a stopped daemon.
+    ///
+    /// # Errors
+    /// If Docker does not respond, although its containers may be running.
+    pub async fn possibly_running(&self) -> Result<Vec<ForeignContainer>, Unavailable> {
+        let error = match self.running().await {
+            Ok(containers) => return Ok(containers),
+            Err(error) => error,
+        };
+
+        let daemon = &self.0.daemon;
+        let is_hung = daemon.root().is_some() && tokio::net::UnixStream::connect(&daemon.socket).await.is_ok();
+        if is_hung || daemon.has_live_restore() { Err(error) } else { Ok(Vec::new()) }
+    }
+
     /// Sends a message whenever any container starts. It holds the container if that is a foreign writer, even if
     /// the container has ended since.
     pub async fn watch_starts(&self, starts: mpsc::Sender<Option<ForeignContainer>>) -> Infallible {
