@@ -5,6 +5,7 @@ mod agent_shutdown;
 mod ansible;
 mod authentication;
 mod config_file;
+mod curl;
 mod daemon_logs;
 mod disk_full;
 mod drain;
