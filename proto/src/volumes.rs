@@ -125,7 +125,11 @@ impl Reply {
             Self::Inspections(list) => Some(list.len()),
             Self::Answers(list) => Some(list.len()),
             Self::States(list) => Some(list.len()),
-            Self::ProbePlaced | Self::ProbeFound(_) | Self::Port(_) | Self::Progress(_) | Self::Archive(_) => None,
+            Self::ProbePlaced
+            | Self::ProbeFound(_)
+            | Self::Port(_)
+            | Self::Progress(_)
+            | Self::Archive(_) => None,
         }
     }
 }

@@ -38,7 +38,7 @@ pub async fn servers(
         version: Some(version()),
         free_disk: cluster.free_disk(),
         snapshot_failure: cluster.snapshot_failure(),
-state_digest: cluster.view().digest(),
+        state_digest: cluster.view().digest(),
         data_dir: membership.map(|it| it.data_dir().display().to_string()),
         certificate_expires_at: membership.and_then(|it| it.local_info().certificate_expires_at),
         clock_offset_ms: Some(0),
@@ -102,7 +102,7 @@ fn view(
         free_disk: peer_info.and_then(|info| info.free_disk),
         data_dir: peer_info.and_then(|info| info.data_dir.clone()),
         snapshot_failure: peer_info.and_then(|info| info.snapshot_failure.clone()),
-state_digest: peer_info.and_then(|info| info.state_digest),
+        state_digest: peer_info.and_then(|info| info.state_digest),
         certificate_expires_at: peer_info.and_then(|info| info.certificate_expires_at),
         clock_offset_ms: peer_info.map(|info| info.wall.offset_from(info.wall.clamp(asked_at, answered_at))),
     }

@@ -91,7 +91,8 @@ fn log_and_snapshot_of_every_cluster_version_give_the_same_state() {
 
 #[test]
 fn newest_log_has_every_kind_of_command() {
-    let log = fs::read(path(&format!("v{MAX_CLUSTER_VERSION}/log"))).expect("the cluster version is recorded");
+    let log =
+        fs::read(path(&format!("v{MAX_CLUSTER_VERSION}/log"))).expect("the cluster version is recorded");
     let (_, recorded) = replay(&log);
 
     let missing = &all_kinds() - &recorded;

@@ -92,7 +92,7 @@ mod tests {
             free_disk: None,
             data_dir: None,
             snapshot_failure: None,
-state_digest: None,
+            state_digest: None,
             certificate_expires_at: None,
             clock_offset_ms: None,
         };

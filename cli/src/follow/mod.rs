@@ -240,7 +240,8 @@ fn is_active(alloc: &AllocView) -> bool {
 fn tolerated_allocs(status: &JobStatus) -> impl Iterator<Item = &AllocView> {
     status.allocs.iter().filter(|alloc| {
         let is_deployed = is_deploying(status) && status.deployment.groups.contains_key(&alloc.group);
-        let is_tolerant = status.groups.get(&alloc.group).is_some_and(|group| group.crash_tolerance_ms.is_some());
+        let is_tolerant =
+            status.groups.get(&alloc.group).is_some_and(|group| group.crash_tolerance_ms.is_some());
         is_tolerant && !is_deployed && is_active(alloc)
     })
 }

@@ -556,7 +556,7 @@ fn server_members_and_alloc_status_show_current_state() {
         free_disk: None,
         data_dir: None,
         snapshot_failure: None,
-state_digest: None,
+        state_digest: None,
         certificate_expires_at: None,
         clock_offset_ms: None,
     };

@@ -233,7 +233,10 @@ impl Work {
         if let Some(docker) = self.node.tasks.driver.containers().foreign_containers() {
             let containers = self.wait(async {
                 docker.possibly_running().await.map_err(|error| {
-                    io::Error::other(format!("cannot find out whether a container uses the data: {}", error.message))
+                    io::Error::other(format!(
+                        "cannot find out whether a container uses the data: {}",
+                        error.message
+                    ))
                 })
             })?;
             for container in containers {

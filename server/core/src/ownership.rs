@@ -16,7 +16,11 @@ use crate::state::{JobRecord, State};
 ///
 /// # Errors
 /// `refused` if the job would change the job of another project, unless its claim has `replace`.
-pub fn check(state: &State, job: &mut Job, is_unchanged: impl FnOnce(&Job) -> bool) -> Result<Vec<String>, Error> {
+pub fn check(
+    state: &State,
+    job: &mut Job,
+    is_unchanged: impl FnOnce(&Job) -> bool,
+) -> Result<Vec<String>, Error> {
     let Some(mut origin) = job.origin.take() else { return Ok(Vec::new()) };
     let mut warnings = Vec::new();
 
@@ -88,7 +92,8 @@ impl Existing {
 
         let old_file = Path::new(&old.file);
         let new_file = Path::new(&new.file);
-        let is_same_host = old.host == new.host && old.node.as_ref().is_none_or(|node| local_nodes.contains(node));
+        let is_same_host =
+            old.host == new.host && old.node.as_ref().is_none_or(|node| local_nodes.contains(node));
         let is_local_file = is_same_host && !old.file.is_empty();
         if is_local_file && old_file == new_file {
             return false;
@@ -96,7 +101,8 @@ impl Existing {
 
         // Checkouts of one repository on two nodes are usually two installations.
         let home = self.bound_node.as_ref().or(old.node.as_ref());
-        let is_elsewhere = |home: &String| !local_nodes.contains(home) && new.claim.chosen_node.as_ref() != Some(home);
+        let is_elsewhere =
+            |home: &String| !local_nodes.contains(home) && new.claim.chosen_node.as_ref() != Some(home);
         if !local_nodes.is_empty() && home.is_some_and(is_elsewhere) {
             return true;
         }
@@ -104,7 +110,8 @@ impl Existing {
             return false;
         }
 
-        let is_moved = is_local_file && (old_file.parent() == new_file.parent() || new.claim.is_old_file_gone);
+        let is_moved =
+            is_local_file && (old_file.parent() == new_file.parent() || new.claim.is_old_file_gone);
         let is_related = is_same_set.is_some() || is_moved || !new.has_derived_name;
         !(is_related && keeps_most_services(&self.job, job))
     }
@@ -115,7 +122,8 @@ impl Existing {
         details.extend(self.origin.source().map(|source| format!("it was submitted from {source}")));
         details.extend(self.bound_node.iter().map(|node| format!("its volumes are on {node}")));
 
-        let rename = if new.is_converted { "`--project-name NAME` or another `--stack`" } else { "another name" };
+        let rename =
+            if new.is_converted { "`--project-name NAME` or another `--stack`" } else { "another name" };
         let hint = format!(
             "run this one as a separate job with {rename}, or on another node with `--namespace NAME`; to update the existing job and use its data, pass `--replace`"
         );

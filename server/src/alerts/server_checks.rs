@@ -161,7 +161,7 @@ pub(super) mod tests {
             free_disk: Some(1 << 40),
             data_dir: None,
             snapshot_failure: None,
-state_digest: None,
+            state_digest: None,
             certificate_expires_at: Some(NOW.plus(EXPIRY_WARNING_THRESHOLD * 2)),
             clock_offset_ms: Some(0),
         }

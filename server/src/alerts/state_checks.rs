@@ -6,7 +6,8 @@ use proto::view::{ServerView, StateDigest};
 use server_core::alerts::conditions::{Condition, Finding, SubjectStatus, new_alert};
 
 const REPLACE: &str = "Replace that server with an empty one, which copies the state of the others.";
-const WAIT: &str = "No majority shows which state is right. Bring back any missing server before you replace one.";
+const WAIT: &str =
+    "No majority shows which state is right. Bring back any missing server before you replace one.";
 
 /// Returns a finding for each server whose state is not known to equal that of the majority.
 pub(super) fn compare(servers: &[ServerView], now: Timestamp) -> Vec<Finding> {
@@ -17,8 +18,9 @@ fn judge(server: &ServerView, all: &[ServerView], now: Timestamp) -> Option<Find
     let subject = AlertSubject::ServerState(server.name.clone());
     let Some(own) = server.state_digest else { return Some((subject, SubjectStatus::Unknown)) };
 
-    let is_majority =
-        |digest: StateDigest| all.iter().filter(|other| other.state_digest == Some(digest)).count() * 2 > all.len();
+    let is_majority = |digest: StateDigest| {
+        all.iter().filter(|other| other.state_digest == Some(digest)).count() * 2 > all.len()
+    };
     if is_majority(own) {
         return None;
     }
@@ -37,7 +39,8 @@ fn judge(server: &ServerView, all: &[ServerView], now: Timestamp) -> Option<Find
         return Some((subject, SubjectStatus::Unknown));
     }
 
-    let summary = format!("the state of server {} differs from that of {}", server.name, differing.join(", "));
+    let summary =
+        format!("the state of server {} differs from that of {}", server.name, differing.join(", "));
     let mut alert = new_alert(AlertKind::StateMismatch, subject, now, summary);
     alert.details = vec![if is_outvoted { REPLACE } else { WAIT }.to_owned()];
     alert.next = "minijob operator snapshot save".to_owned();

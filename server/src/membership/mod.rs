@@ -243,7 +243,7 @@ impl Membership {
             keys: certificates.map_or_else(Vec::new, Certificates::key_fingerprints),
             free_disk: cluster.free_disk(),
             snapshot_failure: cluster.snapshot_failure(),
-state_digest: cluster.view().digest(),
+            state_digest: cluster.view().digest(),
             data_dir: Some(self.data_dir().display().to_string()),
             certificate_expires_at: certificates.and_then(Certificates::certificate_expires_at),
             wall: proto::time::now(),

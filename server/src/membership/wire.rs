@@ -57,7 +57,7 @@ mod tests {
             free_disk: Some(1 << 30),
             data_dir: None,
             snapshot_failure: None,
-state_digest: None,
+            state_digest: None,
             certificate_expires_at: Some(Timestamp(5)),
             wall: Timestamp(6),
         }

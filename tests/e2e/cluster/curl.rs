@@ -51,7 +51,8 @@ fn job_file_replaces_a_compose_project_of_its_name_only_on_request() {
     let cluster = Cluster::start(0);
     let project = cluster.dir().join("app");
     std::fs::create_dir(&project).expect("writable");
-    std::fs::write(project.join("compose.yml"), "services: {web: {image: '127.0.0.1:1/shop:1'}}").expect("writable");
+    std::fs::write(project.join("compose.yml"), "services: {web: {image: '127.0.0.1:1/shop:1'}}")
+        .expect("writable");
     cluster.run_ok(&["run", "--detach", &project.to_string_lossy()]);
 
     for path in ["plan", "jobs"] {

@@ -38,10 +38,14 @@ pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<
         .into_iter()
         .filter(|volume| volume.is_bound() && volume.name.split('.').next() == Some(name.as_str()));
     // The volumes of a stopped job are also listed as released.
-    let bound_node = own.min_by_key(|volume| volume.state == VolumeState::Released).map(|volume| volume.node_name);
+    let bound_node =
+        own.min_by_key(|volume| volume.state == VolumeState::Released).map(|volume| volume.node_name);
 
     let status = read::job_status(servers, namespace, name, None).await?.view;
-    let live = status.allocs.into_iter().filter(|alloc| alloc.desired == DesiredState::Run && !alloc.state.is_terminal());
+    let live = status
+        .allocs
+        .into_iter()
+        .filter(|alloc| alloc.desired == DesiredState::Run && !alloc.state.is_terminal());
     let running = live.map(|alloc| alloc.group).collect();
     let is_stopped = status.summary.health == Health::Stopped;
 

@@ -44,7 +44,11 @@ pub async fn plan_one_of(
 }
 
 /// Fails if the servers would refuse one of the jobs. Other errors are left to the submission.
-pub(super) async fn check_refusals(servers: &Servers, jobs: &[Job], images: &ImageUpdates) -> Result<(), Error> {
+pub(super) async fn check_refusals(
+    servers: &Servers,
+    jobs: &[Job],
+    images: &ImageUpdates,
+) -> Result<(), Error> {
     for job in jobs {
         if let Err(error) = plan_one_of(servers, job, jobs, images).await
             && error.kind == Kind::Refused

@@ -224,7 +224,11 @@ fn first_deployment_ends_following_when_it_fails_or_is_paused() {
         ended.deployment.status = end;
         let mut follower = Follower::new(goal());
 
-        assert_eq!(follower.observe(ended.clone(), NOW).outcome, FollowState::InProgress, "an earlier outcome");
+        assert_eq!(
+            follower.observe(ended.clone(), NOW).outcome,
+            FollowState::InProgress,
+            "an earlier outcome"
+        );
         assert_eq!(follower.observe(running, NOW).outcome, FollowState::InProgress);
         assert!(matches!(outcome(&follower.observe(ended, NOW)), Outcome::Halted(_)));
     }

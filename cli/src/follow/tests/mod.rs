@@ -270,7 +270,8 @@ fn failed_allocation_reports_reason_and_reschedule_time() {
 #[test]
 fn exhausted_attempts_fail_even_if_allocation_keeps_running() {
     let mut follower = Follower::new(goal());
-    let update = follower.observe(with_failed_start(job(Health::Failing, 1, vec![in_backoff(4, Some(4))])), NOW);
+    let update =
+        follower.observe(with_failed_start(job(Health::Failing, 1, vec![in_backoff(4, Some(4))])), NOW);
     let Outcome::Failed(failure) = outcome(&update) else { panic!("{update:?}") };
     assert_eq!(
         (failure.message.as_str(), failure.failed_attempts),
@@ -287,7 +288,8 @@ fn service_that_exits_with_zero_is_a_failure() {
         AllocView { tasks: tasks.collect(), ..alloc }
     };
     for (alloc, attempts) in [(exit(failed(0)), " (attempt 4 of 4)"), (exit(in_backoff(4, Some(4))), "")] {
-        let update = Follower::new(goal()).observe(with_failed_start(job(Health::Failing, 1, vec![alloc])), NOW);
+        let update =
+            Follower::new(goal()).observe(with_failed_start(job(Health::Failing, 1, vec![alloc])), NOW);
         let Outcome::Failed(failure) = outcome(&update) else { panic!("{update:?}") };
         let reason = format!("exit code 0, but a service is expected to keep running{attempts}");
         assert_eq!((&failure.message, &failure.reason), (&reason, &Some(ExitReason::Exit(0))));

@@ -45,7 +45,8 @@ impl ForeignContainers {
         };
 
         let daemon = &self.0.daemon;
-        let is_hung = daemon.root().is_some() && tokio::net::UnixStream::connect(&daemon.socket).await.is_ok();
+        let is_hung =
+            daemon.root().is_some() && tokio::net::UnixStream::connect(&daemon.socket).await.is_ok();
         if is_hung || daemon.has_live_restore() { Err(error) } else { Ok(Vec::new()) }
     }
 

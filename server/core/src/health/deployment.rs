@@ -77,7 +77,9 @@ fn group_view(
         _ => progress.healthy_at_start.max(progress.updated),
     };
     let (updated, healthy_canaries) = match deployment.status() {
-        status if status.is_active() || (is_current && deployment.is_retrying()) => state.updated_counts(record, name, now),
+        status if status.is_active() || (is_current && deployment.is_retrying()) => {
+            state.updated_counts(record, name, now)
+        }
         DeploymentStatus::Successful if !deployment.is_gated() => (desired, 0),
         _ => (progress.updated, 0),
     };

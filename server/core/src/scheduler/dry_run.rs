@@ -187,7 +187,9 @@ impl DryRun {
         let Decision { mut plan, placements, .. } =
             schedule_scored(state, jobs, now, &mut SchedulerState::default(), CHOICES);
         // The simulated clock jumps, so its deadlines mean nothing.
-        plan.steps.retain(|it| !matches!(it.step, RolloutStep::TimeOut(_) | RolloutStep::Fail(_) | RolloutStep::FailStart(_)));
+        plan.steps.retain(|it| {
+            !matches!(it.step, RolloutStep::TimeOut(_) | RolloutStep::Fail(_) | RolloutStep::FailStart(_))
+        });
         let Some(leader_epoch) = state.leader_epoch.filter(|_| !plan.is_empty()) else { return false };
         for item in placements.into_iter().filter(|item| !item.scores.is_empty()) {
             let choices = &mut self.group(&item.group.clone()).choices;

@@ -20,7 +20,12 @@ pub fn failed_starts(state: &State, record: &JobRecord, now: Timestamp) -> Vec<A
 }
 
 /// Returns when an allocation counts as failed, unless its status changes before then.
-pub(super) fn fails_at(state: &State, record: &JobRecord, alloc: &Alloc, now: Timestamp) -> Option<Timestamp> {
+pub(super) fn fails_at(
+    state: &State,
+    record: &JobRecord,
+    alloc: &Alloc,
+    now: Timestamp,
+) -> Option<Timestamp> {
     let is_exempt = alloc.passing_since.is_some() || alloc.has_unknown_health() || alloc.awaits_resumption();
     if is_exempt || !alloc.is_active() || alloc.is_held() || !record.matches_slot(alloc) {
         return None;
@@ -28,7 +33,8 @@ pub(super) fn fails_at(state: &State, record: &JobRecord, alloc: &Alloc, now: Ti
 
     let current = record.current();
     let spec = current.job.groups.get(&*alloc.group)?;
-    let mut waiting = alloc.tasks.iter().filter(|task| matches!(task.phase, TaskPhase::Backoff(_))).peekable();
+    let mut waiting =
+        alloc.tasks.iter().filter(|task| matches!(task.phase, TaskPhase::Backoff(_))).peekable();
     let is_waiting = waiting.peek().is_some();
 
     if waiting.clone().any(is_misconfigured) {

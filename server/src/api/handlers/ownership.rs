@@ -3,9 +3,9 @@
 use proto::error::Error;
 use proto::model::Job;
 use server_core::ownership;
-use server_core::state::{State, keep_counts};
 use server_core::state::images::carry_over;
 use server_core::state::passwords::unredact;
+use server_core::state::{State, keep_counts};
 
 /// Checks a job whose images are pinned. Returns warnings for the user.
 pub(super) fn check(state: &State, job: &mut Job) -> Result<Vec<String>, Error> {

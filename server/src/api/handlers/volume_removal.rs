@@ -125,7 +125,11 @@ fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId
 
     let candidates: BTreeSet<NodeId> = match node {
         // A stopped job's own data could be meant too.
-        "" if !unbound.is_empty() && bindings.iter().all(|binding| binding.state != VolumeState::Released) => unbound,
+        "" if !unbound.is_empty()
+            && bindings.iter().all(|binding| binding.state != VolumeState::Released) =>
+        {
+            unbound
+        }
         "" if bindings.is_empty() => state.nodes.iter().map(|(id, _)| *id).collect(),
         "" => bindings.iter().map(|binding| binding.node).collect(),
         node => [resolve::node(state, node)?.identity.id].into(),

@@ -121,7 +121,7 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
         free_disk: Some(40 << 30),
         data_dir: None,
         snapshot_failure: None,
-state_digest: None,
+        state_digest: None,
         certificate_expires_at: Some(world.now),
         clock_offset_ms: Some(0),
     };

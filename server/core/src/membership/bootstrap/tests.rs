@@ -31,7 +31,7 @@ fn fresh(id: u64) -> PeerInfo {
         free_disk: None,
         data_dir: None,
         snapshot_failure: None,
-state_digest: None,
+        state_digest: None,
         certificate_expires_at: None,
         wall: proto::time::Timestamp(0),
     }

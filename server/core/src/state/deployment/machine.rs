@@ -125,13 +125,15 @@ impl Deployment {
                 Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Fail(failure, response) => match phase {
-                Ungated | Canary | Rolling | Blocked(_) | Paused | PausedByFailure(_) => Some(match response {
-                    _ if !self.is_gated() => Retrying(failure),
-                    OnFailure::RollBack => RolledBack(failure),
-                    OnFailure::Pause => PausedByFailure(failure),
-                    OnFailure::Halt if self.fallback.is_some() => Halted(failure),
-                    OnFailure::Halt => Recovering(failure),
-                }),
+                Ungated | Canary | Rolling | Blocked(_) | Paused | PausedByFailure(_) => {
+                    Some(match response {
+                        _ if !self.is_gated() => Retrying(failure),
+                        OnFailure::RollBack => RolledBack(failure),
+                        OnFailure::Pause => PausedByFailure(failure),
+                        OnFailure::Halt if self.fallback.is_some() => Halted(failure),
+                        OnFailure::Halt => Recovering(failure),
+                    })
+                }
                 Retrying(_) | Halted(_) | Recovering(_) => None,
                 Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },

@@ -110,7 +110,8 @@ impl Deployment {
     /// Returns whether the deployment is health-gated, and has neither failed nor ended.
     #[must_use]
     pub fn can_fail(&self) -> bool {
-        self.is_gated() && matches!(self.phase, Phase::Canary | Phase::Rolling | Phase::Blocked(_) | Phase::Paused)
+        self.is_gated()
+            && matches!(self.phase, Phase::Canary | Phase::Rolling | Phase::Blocked(_) | Phase::Paused)
     }
 
     #[must_use]

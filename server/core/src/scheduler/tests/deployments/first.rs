@@ -134,9 +134,11 @@ fn crash_loop_fails_the_deployment_at_its_crash_deadline() {
     }));
     cluster.world.settle();
 
-    for (attempt, seconds, expected) in
-        [(1, 1, DeploymentStatus::Running), (5, 20, DeploymentStatus::Running), (6, 6, DeploymentStatus::Failed)]
-    {
+    for (attempt, seconds, expected) in [
+        (1, 1, DeploymentStatus::Running),
+        (5, 20, DeploymentStatus::Running),
+        (6, 6, DeploymentStatus::Failed),
+    ] {
         let alloc = cluster.occupants()[0].clone();
         let mut status = cluster.next_status(&alloc);
         status.tasks[0].attempt = attempt;

@@ -172,7 +172,9 @@ impl State {
     /// Restarts the deadlines of all running deployments. A new leader must hear from the agents before it can
     /// tell whether a deployment is late.
     pub(super) fn restart_deadlines(&mut self) {
-        for key in self.jobs.keys_where(|record| record.current().deployment.status() == DeploymentStatus::Running) {
+        for key in
+            self.jobs.keys_where(|record| record.current().deployment.status() == DeploymentStatus::Running)
+        {
             if let Some(deployment) = self.jobs.get_mut(&key).map(JobRecord::deployment_mut) {
                 (deployment.resumed_at, deployment.progress_at) = (self.now, self.now);
             }

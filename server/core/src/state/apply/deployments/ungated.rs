@@ -16,7 +16,8 @@ impl State {
             return;
         }
 
-        let limit = if alloc.has_started() { spec.update.healthy_deadline } else { spec.update.progress_deadline };
+        let limit =
+            if alloc.has_started() { spec.update.healthy_deadline } else { spec.update.progress_deadline };
         let failure = self.crash_failure(&alloc).unwrap_or_else(|| self.deadline_failure(&alloc, limit));
         self.transition(&alloc.job, Transition::Fail(failure, OnFailure::Halt));
     }
