@@ -179,8 +179,8 @@ pub enum Kind {
     },
     /// Stores or removes a login to a registry or a bucket.
     PutLogin {
-        id: super::logins::LoginId,
-        login: Option<super::logins::Login>,
+        id: super::access::logins::LoginId,
+        login: Option<super::access::logins::Login>,
     },
     /// Records that the uploads of snapshots fail, or work again.
     ReportUpload {
@@ -290,7 +290,7 @@ pub enum Kind {
         hash: proto::token::TokenHash,
         session: u64,
     },
-    ChangeIngress(Box<super::ingress::IngressChange>),
+    ChangeIngress(Box<super::networking::ingress::IngressChange>),
     /// Stores the key that encrypts secrets, if the current one has the ID `replaces`.
     PutDataKey {
         key: DataKey,

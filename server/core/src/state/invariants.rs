@@ -7,8 +7,8 @@ use proto::catalog::GroupKey;
 use proto::ids::{AllocId, NodeId};
 use proto::model::{Desired, Group, Port, Resources, RunStatus};
 
-use super::addresses::needs;
-use super::nodes::row;
+use super::networking::addresses::needs;
+use super::nodes::store::row;
 use super::{Alloc, Dependents, JobRecord, NodeRecord, Role, State};
 
 /// The description of a violated invariant.

@@ -1,112 +1,92 @@
 //! The replicated state. [`State::apply`] is the only way to change it, and a clone is a constant-time
 //! snapshot.
+//!
+//! Each subject has a folder with its records and queries, and with its commands in `apply`.
 
-mod addresses;
-pub mod admission;
+mod access;
 mod alerts;
+mod allocs;
 mod apply;
-mod audit;
-pub mod backup;
 mod changes;
-mod classes;
-mod cluster_version;
+mod cluster;
 mod codec;
-mod colocation;
 mod command;
 mod dedup;
-mod dependents;
 mod deployment;
-mod disruption;
-mod drain;
-mod enrollment;
-mod events;
-mod exit_series;
-mod group_state;
-pub mod images;
-pub mod ingress;
-mod interruption;
+mod history;
 #[cfg(any(test, feature = "testing"))]
 mod invariants;
-mod job_uids;
 mod jobs;
-pub mod logins;
-mod member_names;
-mod members;
-mod node_slots;
-mod node_table;
+mod networking;
 mod nodes;
-mod observation;
-mod oom;
-pub mod passwords;
-mod plan;
-mod ports;
-mod rebalance;
-mod records;
-mod reschedule_pause;
-mod role;
-mod run_problems;
 mod runs;
-pub mod secrets;
-mod settings;
-mod staging;
 mod table;
-mod tokens;
-mod touched;
-mod unknown;
-pub mod uptime;
 pub mod volumes;
 
-pub use addresses::Addresses;
+pub use access::apply::members::MAX_REVOKED_MEMBERS;
+pub use access::enrollment::{
+    AgentCredential, Certification, EnrolledAgent, EnrollmentChange, JoinTokenRecord,
+};
+pub use access::logins;
+pub use access::members::{Authority, OperatorToken, Revocation};
+pub use access::secrets;
+pub use access::tokens::{ApiToken, MAX_TOKENS, TokenSpec};
+pub use alerts::disruption::{Disruption, DisruptionKind};
+pub use alerts::exit_series::{ExitHistory, ExitSeries};
+pub use alerts::interruption::Interruption;
+pub use alerts::oom::OomSeries;
+pub use alerts::uptime;
 pub use alerts::{AlertChange, Alerts, MESSAGES_PER_CHANNEL, Outbox, RATE_LIMIT_MESSAGES};
-pub use apply::{MAX_MONITORED_PER_NODE, MAX_REVOKED_MEMBERS};
-pub use audit::AuditLog;
+pub use allocs::observation::{FLAP_WINDOW, LinkFault, LinkReport, NO_PROGRESS, Observation, WatchdogStep};
+pub use allocs::plan::{
+    DecidingScore, PlaceReason, Plan, PlanItem, PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep,
+    RunnerUp, SlotRange,
+};
+pub use allocs::record::{Alloc, MIN_HEALTHY_TIME};
+pub use allocs::touched::{Touched, Touches};
+pub use allocs::unknown::{Orphan, RECONNECT_TIME, RESTORE_GRACE_PERIOD, SlotHold, UnknownAlloc};
 pub use changes::{Applied, Changes, Outcome, RejectedRange, Rejection};
-pub use classes::{Class, Classes};
-pub use cluster_version::{MAX_CLUSTER_VERSION, next_cluster_version};
+pub use cluster::backup;
+pub use cluster::settings::{Setting, SettingChange, SettingRange, SettingValue, Settings, Strategy};
+pub use cluster::staging::{RESTORE_BYTES_MAX, Staging};
+pub use cluster::version::{MAX_CLUSTER_VERSION, next_cluster_version};
 pub use codec::{RecordError, decode_command, encode_command, read_snapshot, write_snapshot};
-pub use colocation::{MoveCause, reruns_after_move};
 pub use command::{COMMAND_BYTES_MAX, Command, DrainStep, Gc, Kind, LivenessChange};
 pub use dedup::DedupCache;
-pub use dependents::Dependents;
+pub use deployment::role::{Halt, Replacement, Role, RolloutReason};
 pub use deployment::{
     Blocked, Blocker, Deployment, DeploymentAction, GroupDeployment, Phase, Stage, crash_deadline,
     crash_tolerance, keep_counts, steps,
 };
-pub use disruption::{Disruption, DisruptionKind};
-pub use drain::{Drain, DrainAction};
-pub use enrollment::{AgentCredential, Certification, EnrolledAgent, EnrollmentChange, JoinTokenRecord};
-pub(crate) use events::truncate_tail;
-pub use events::{EventLog, RecentEvents, list_some};
-pub use exit_series::{ExitHistory, ExitSeries};
-pub use group_state::{FailedSlot, GroupState, Restarting, Wait};
-pub use interruption::Interruption;
+pub use history::audit::AuditLog;
+pub(crate) use history::events::truncate_tail;
+pub use history::events::{EventLog, RecentEvents, list_some};
 #[cfg(any(test, feature = "testing"))]
 pub use invariants::Violation;
-pub use job_uids::JobUids;
-pub use jobs::Jobs;
-pub use members::{Authority, OperatorToken, Revocation};
-pub use node_slots::NodeSlots;
-pub use node_table::{FittingNode, Load, NodeTable, Row, RowIndex, Score, Utilization};
-pub use nodes::{ALLOCS_PER_NODE, Nodes};
-pub use observation::{FLAP_WINDOW, LinkFault, LinkReport, NO_PROGRESS, Observation, WatchdogStep};
-pub use oom::OomSeries;
-pub use plan::{
-    DecidingScore, PlaceReason, Plan, PlanItem, PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep,
-    RunnerUp, SlotRange,
-};
-pub use ports::Ports;
-pub use rebalance::{Move, Obstacle, Rebalance};
-pub use records::{Alloc, JobRecord, MIN_HEALTHY_TIME, NodeRecord, VersionRecord};
-pub use reschedule_pause::ReschedulePause;
-pub use role::{Halt, Replacement, Role, RolloutReason};
-pub use run_problems::{RunProblem, RunProblems};
+pub use jobs::colocation::{MoveCause, reruns_after_move};
+pub use jobs::dependents::Dependents;
+pub use jobs::group_state::{FailedSlot, GroupState, Restarting, Wait};
+pub use jobs::images;
+pub use jobs::node_slots::NodeSlots;
+pub use jobs::passwords;
+pub use jobs::rebalance::{Move, Obstacle, Rebalance};
+pub use jobs::record::{JobRecord, VersionRecord};
+pub use jobs::store::Jobs;
+pub use jobs::uids::JobUids;
+pub use networking::addresses::Addresses;
+pub use networking::ingress;
+pub use networking::ports::Ports;
+pub use nodes::admission;
+pub use nodes::apply::external_services::MAX_MONITORED_PER_NODE;
+pub use nodes::classes::{Class, Classes};
+pub use nodes::drain::{Drain, DrainAction};
+pub use nodes::node_table::{FittingNode, Load, NodeTable, Row, RowIndex, Score, Utilization};
+pub use nodes::record::NodeRecord;
+pub use nodes::reschedule_pause::ReschedulePause;
+pub use nodes::store::{ALLOCS_PER_NODE, Nodes};
+pub use runs::problems::{RunProblem, RunProblems};
 pub use runs::{ClockStep, Cursor, Next, OpenRun, RUNS_KEPT, Runs, ScheduleStep};
-pub use settings::{Setting, SettingChange, SettingRange, SettingValue, Settings, Strategy};
-pub use staging::{RESTORE_BYTES_MAX, Staging};
 pub use table::{Pages, Table};
-pub use tokens::{ApiToken, MAX_TOKENS, TokenSpec};
-pub use touched::{Touched, Touches};
-pub use unknown::{Orphan, RECONNECT_TIME, RESTORE_GRACE_PERIOD, SlotHold, UnknownAlloc};
 
 use std::sync::Arc;
 

@@ -1,47 +1,6 @@
 //! Applies commands. The result is deterministic, and a rejected command changes only the revision, the
 //! time and the audit log.
 
-mod addresses;
-mod alerts;
-mod audit;
-mod capacity;
-mod clock;
-mod colocation;
-mod deployments;
-mod drain;
-mod external_services;
-mod gc;
-mod health;
-mod ingress;
-mod jobs;
-mod leader_epoch;
-mod lost;
-mod members;
-mod node_admin;
-mod node_identity;
-mod nodes;
-mod plans;
-mod rebalance;
-mod replacements;
-mod reschedule_pause;
-mod restart;
-mod restore;
-mod run_allocs;
-mod runs;
-mod schedules;
-mod secrets;
-mod settings;
-mod slots;
-mod standalone;
-mod statuses;
-mod tokens;
-mod unknown;
-mod versions;
-mod watchdog;
-
-pub use external_services::MAX_MONITORED_PER_NODE;
-pub use members::MAX_REVOKED_MEMBERS;
-
 use proto::ids::{JobKey, JobVersion};
 use proto::time::Timestamp;
 

@@ -8,7 +8,7 @@ use proto::encoding;
 use proto::ids::{AllocId, JobKey};
 
 use super::{RecordError, check_version};
-use crate::state::addresses::is_valid_range;
+use crate::state::networking::addresses::is_valid_range;
 use crate::state::{MAX_CLUSTER_VERSION, State};
 
 /// Writes a snapshot of `state` in many small writes.

@@ -2,8 +2,10 @@
 //!
 //! `docs/design/deployments.md` explains the rules.
 
+pub(super) mod apply;
 mod counts;
 mod machine;
+pub(super) mod role;
 
 pub use counts::keep_counts;
 pub(super) use counts::{is_same_spec, set_counts};
@@ -253,7 +255,7 @@ impl JobRecord {
     #[must_use]
     pub fn revert_target(&self) -> Option<&Arc<VersionRecord>> {
         let mut working = self.versions.iter().rev().filter(|version| self.is_working(version));
-        working.find(|version| !super::secrets::is_same_program(&version.job, &self.current().job))
+        working.find(|version| !super::access::secrets::is_same_program(&version.job, &self.current().job))
     }
 
     /// Returns the job of `version` with the settled counts of the current version.

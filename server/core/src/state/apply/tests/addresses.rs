@@ -9,7 +9,7 @@ use proto::model::{JobType, NodeIdentity};
 use super::restore::{backup_of, empty, rejection, restore};
 use super::*;
 use crate::scheduler::dry_run;
-use crate::state::addresses::capacity;
+use crate::state::networking::addresses::capacity;
 use crate::state::{Gc, Setting, SettingChange, SettingValue};
 use crate::testing::{batch, system};
 

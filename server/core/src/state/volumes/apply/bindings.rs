@@ -8,7 +8,7 @@ use proto::names::alloc_name;
 
 use super::restore::UNKNOWN_DATA;
 use crate::state::apply::{ApplyResult, fail_on};
-use crate::state::events::EventDraft;
+use crate::state::history::events::EventDraft;
 use crate::state::table::retain;
 use crate::state::volumes::{BoundVolume, Slot, Unbound, UnboundVolume};
 use crate::state::{Alloc, Changes, JobRecord, Outcome, Rejection, State, list_some};

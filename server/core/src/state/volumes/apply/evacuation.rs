@@ -5,7 +5,7 @@ use proto::model::{EventKind, Subject};
 use proto::view::NodeStatus;
 
 use crate::state::apply::ApplyResult;
-use crate::state::events::EventDraft;
+use crate::state::history::events::EventDraft;
 use crate::state::volumes::{Evacuation, Transfer};
 use crate::state::{Changes, DrainStep, State};
 

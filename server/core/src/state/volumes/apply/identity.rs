@@ -4,7 +4,7 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{AllocState, DataIds, EventKind, StopReason, Subject};
 
 use crate::state::apply::{ApplyResult, fail_on};
-use crate::state::events::EventDraft;
+use crate::state::history::events::EventDraft;
 use crate::state::table::retain;
 use crate::state::{Alloc, Changes, State};
 

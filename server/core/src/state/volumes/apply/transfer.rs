@@ -7,7 +7,7 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{AllocState, DataIds, DeploymentStatus, EventKind, Group, Severity, Subject};
 
 use crate::state::apply::{ApplyResult, fail_on};
-use crate::state::events::EventDraft;
+use crate::state::history::events::EventDraft;
 use crate::state::table::{for_each_value, retain};
 use crate::state::volumes::{BoundVolume, Phase, Step, Transfer, Unbound, Writer};
 use crate::state::{Changes, JobRecord, Rejection, State};

@@ -1,0 +1,11 @@
+//! The commands that change allocations.
+
+mod capacity;
+mod gc;
+pub(in crate::state) mod lost;
+pub(in crate::state) mod plans;
+mod restart;
+mod slots;
+pub(in crate::state) mod statuses;
+mod unknown;
+mod watchdog;

@@ -1,0 +1,8 @@
+//! The allocations, from their placement to their removal.
+
+pub(super) mod apply;
+pub(super) mod observation;
+pub(super) mod plan;
+pub(super) mod record;
+pub(super) mod touched;
+pub(super) mod unknown;

@@ -1,0 +1,3 @@
+//! The commands that change the audit log.
+
+mod audit;

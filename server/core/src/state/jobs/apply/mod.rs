@@ -1,0 +1,6 @@
+//! The commands that change jobs.
+
+mod colocation;
+mod rebalance;
+mod submit;
+pub(in crate::state) mod versions;

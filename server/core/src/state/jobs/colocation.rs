@@ -1,0 +1,119 @@
+//! Colocation: the allocations of a job with `colocate` run on one node, [`JobRecord::node`].
+//!
+//! `docs/design/scheduler.md` explains when that node changes.
+
+use std::collections::BTreeSet;
+
+use proto::ids::NodeId;
+use proto::model::{AllocState, Desired, ExitReason, Group, Job, StopReason, TaskStatus};
+use serde::{Deserialize, Serialize};
+
+use crate::state::volumes::has_run;
+use crate::state::{Alloc, JobRecord, State, steps};
+
+/// The attempt from which a task that has never started counts as unable to start on its node.
+const START_ATTEMPTS: u32 = 3;
+
+/// Why a colocated job needs a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveCause {
+    /// No allocation is running. The job keeps its node if it still fits there.
+    Start,
+    /// The job's volumes are bound to another node.
+    Volumes,
+    NodeLost,
+    Drain,
+    /// The current version does not allow the node.
+    Constraints,
+    /// The node cannot start the tasks of a group.
+    StartFailure,
+    Rebalance,
+}
+
+impl JobRecord {
+    /// Returns whether `alloc` must run on the job's node.
+    #[must_use]
+    pub fn is_colocated(&self, alloc: &Alloc) -> bool {
+        self.current().job.colocate && self.spec_of(alloc).is_none_or(|spec| !spec.kind.is_per_node())
+    }
+
+    /// Returns whether the job has moved to another node since `alloc` was placed.
+    #[must_use]
+    pub fn has_moved_from(&self, alloc: &Alloc) -> bool {
+        self.node.is_some_and(|node| node != alloc.node) && self.is_colocated(alloc)
+    }
+
+    /// Returns whether a terminal allocation of a colocated job failed to start, or was stopped for that reason.
+    #[must_use]
+    pub fn records_start_failure(&self, alloc: &Alloc) -> bool {
+        // A stop during an attempt overwrites the task's last exit.
+        let was_given_up = alloc.desired == Desired::Stop(StopReason::NodeUnsuitable)
+            && alloc.tasks.iter().any(|task| task.attempt > 0 && task.started_at.is_none());
+        self.is_colocated(alloc) && (was_given_up || alloc.failed_to_start())
+    }
+
+    /// Returns the groups and nodes of the volume bindings that keep a colocated job on its node, including
+    /// those that a rollback would need.
+    pub fn colocated_data(&self) -> impl Iterator<Item = (&str, NodeId)> {
+        let current = self.current();
+        let fallback = current.deployment.fallback.filter(|_| current.deployment.keeps_fallback());
+        let fallback = fallback.and_then(|version| self.version(version));
+        let applies = move |(group, index, _): &(&str, u32, NodeId)| {
+            let old = fallback.and_then(|version| version.job.groups.get(*group));
+            let old_node = || self.volumes.node_for(old?, group, *index);
+            self.bound_node(group, *index).or_else(old_node).is_some()
+        };
+        let bindings = self.volumes.iter().take_while(move |_| current.job.colocate);
+        bindings.filter(applies).map(|(group, _, node)| (group, node))
+    }
+
+    /// Returns the nodes of [`Self::colocated_data`]. Commands that would make them several are refused.
+    #[must_use]
+    pub fn data_nodes(&self) -> BTreeSet<NodeId> {
+        self.colocated_data().map(|(_, node)| node).collect()
+    }
+
+    /// Returns whether a move is like a first start. During a deployment it only refills the slots, because
+    /// dependencies and steps refer to the new version, while the slots may receive the old one.
+    #[must_use]
+    pub fn starts_afresh(&self, cause: MoveCause) -> bool {
+        cause == MoveCause::Constraints || !self.current().deployment.keeps_fallback()
+    }
+}
+
+impl Alloc {
+    /// Returns whether a task has never run, and has failed to start several times or for the last time.
+    #[must_use]
+    pub fn cannot_start(&self) -> bool {
+        let has_only_failed = |task: &&TaskStatus| {
+            let reason = task.last_exit.as_ref().map(|exit| &exit.reason);
+            !has_run(task) && matches!(reason, Some(ExitReason::StartFailed { .. }))
+        };
+        // A reboot clears the start times of the tasks, but not the allocation's state.
+        let is_starting = self.state == AllocState::Starting;
+        let mut tasks = self.tasks.iter().filter(has_only_failed);
+        tasks.any(|task| (is_starting && task.attempt >= START_ATTEMPTS) || self.failed_to_start())
+    }
+}
+
+/// Returns whether the completed and failed slots of a group run again when its job starts afresh on another node.
+#[must_use]
+pub fn reruns_after_move(job: &Job, name: &str, group: &Group) -> bool {
+    let is_repeatable_step = || steps(job).contains(name) && !group.runs_at_most_once();
+    !group.kind.is_per_node() && (!group.kind.is_batch() || is_repeatable_step())
+}
+
+impl State {
+    /// Returns the colocated allocations that are neither terminal nor lost. They are all on one node, which
+    /// is not yet the job's node while they stop for a move.
+    pub fn colocated_allocs<'s>(&'s self, record: &'s JobRecord) -> impl Iterator<Item = &'s Alloc> {
+        self.live_allocs(record).filter(|alloc| !alloc.lost && record.is_colocated(alloc))
+    }
+
+    /// Returns whether allocations of the job are still stopping on its previous node.
+    #[must_use]
+    pub fn is_moving(&self, record: &JobRecord) -> bool {
+        record.node.is_some()
+            && self.colocated_allocs(record).next().is_some_and(|it| record.has_moved_from(it))
+    }
+}

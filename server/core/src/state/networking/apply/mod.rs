@@ -1,0 +1,4 @@
+//! The commands that change addresses and the ingress.
+
+mod addresses;
+mod ingress;

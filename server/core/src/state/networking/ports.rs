@@ -1,0 +1,100 @@
+//! The host ports in use on a node.
+
+use std::fmt;
+
+use imbl::OrdMap;
+use proto::ids::{AllocId, NodeId};
+use proto::model::Port;
+
+use crate::state::{Alloc, State};
+
+/// The static ports that allocations reserve, and the dynamic ports that the agent has reported.
+///
+/// Each number has a count of its holders. Containers may use one number with different protocols or addresses.
+/// An agent may also choose a dynamic port before it receives an allocation with the same static port.
+#[derive(Clone, Default)]
+pub struct Ports(OrdMap<u16, u32>);
+
+impl Ports {
+    /// Adds a holder of a port.
+    pub fn insert(&mut self, port: u16) {
+        *self.0.entry(port).or_insert(0) += 1;
+    }
+
+    /// Removes one holder of a port. Does nothing if the port is free.
+    pub fn remove(&mut self, port: u16) {
+        if let Some(holders) = self.0.remove(&port).filter(|holders| *holders > 1) {
+            self.0.insert(port, holders - 1);
+        }
+    }
+
+    #[must_use]
+    pub fn contains(&self, port: u16) -> bool {
+        self.0.contains_key(&port)
+    }
+
+    /// Returns the used ports in ascending order, once for each holder.
+    pub fn iter(&self) -> impl Iterator<Item = u16> {
+        self.0.iter().flat_map(|(port, holders)| std::iter::repeat_n(*port, *holders as usize))
+    }
+}
+
+impl State {
+    /// Returns what an allocation's ports reserve. A dynamic port reserves its whole number.
+    pub fn ports_of<'s>(&'s self, alloc: &'s Alloc) -> impl Iterator<Item = Port> {
+        let reserved = move |name: &str| self.spec_of(alloc)?.reserved_port(name);
+        alloc.ports.iter().map(move |(name, number)| reserved(name).unwrap_or(Port::exclusive(*number)))
+    }
+
+    /// Returns whether `old` reserves all of `port`, so that its replacement on hold need not reserve it.
+    #[must_use]
+    pub fn hands_over_port(&self, old: &Alloc, port: Port) -> bool {
+        self.ports_of(old).any(|held| held == port || port.number.map(Port::exclusive) == Some(held))
+    }
+
+    /// Returns the allocations on a node whose ports conflict with a static port.
+    pub fn port_holders(&self, node: NodeId, port: Port) -> impl Iterator<Item = &Alloc> {
+        let number = port.number.unwrap_or_default();
+        let node = self.nodes.get(&node).filter(|node| node.ports.contains(number));
+        node.into_iter().flat_map(|node| self.allocs_on(node)).filter(move |alloc| {
+            alloc.holds_resources
+                && alloc.holds_port(number)
+                && self.ports_of(alloc).any(|held| held.conflicts_with(&port))
+        })
+    }
+
+    /// Returns whether an allocation other than `except` prevents the use of a static port on a node.
+    #[must_use]
+    pub fn is_port_taken(&self, node: NodeId, port: Port, except: Option<AllocId>) -> bool {
+        match port.number {
+            // The common case needs no look at the node's allocations.
+            Some(number) if port == Port::exclusive(number) && except.is_none() => {
+                self.nodes.get(&node).is_some_and(|node| node.ports.contains(number))
+            }
+            _ => self.port_holders(node, port).any(|holder| Some(holder.id) != except),
+        }
+    }
+}
+
+impl fmt::Debug for Ports {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.iter()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_is_in_use_until_its_last_holder_is_removed() {
+        let mut ports = Ports::default();
+        [25_000, 80, 25_000].into_iter().for_each(|port| ports.insert(port));
+        assert_eq!(ports.iter().collect::<Vec<_>>(), [80, 25_000, 25_000]);
+        ports.remove(25_000);
+        assert!(ports.contains(25_000));
+        ports.remove(25_000);
+        ports.remove(25_000);
+        assert_eq!(ports.iter().collect::<Vec<_>>(), [80]);
+    }
+}

@@ -1,0 +1,5 @@
+//! The commands that change runs.
+
+mod lifecycle;
+mod run_allocs;
+mod schedules;
