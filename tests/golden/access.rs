@@ -52,5 +52,8 @@ pub(crate) fn add(history: &mut History) {
         history.apply(request, kind);
     }
     let state = &history.state;
-    assert_eq!([state.tokens.len(), state.enrolled_agents.len(), state.secrets.all.len()], [2, 1, 1]);
+    assert_eq!(
+        [state.credentials.tokens.len(), state.credentials.enrolled_agents.len(), state.secrets.all.len()],
+        [2, 1, 1]
+    );
 }

@@ -443,7 +443,7 @@ fn restores(history: &mut History) {
             secrets: Default::default(),
         },
     );
-    assert_eq!(history.state.cluster_epoch, Some(ClusterEpoch(22)), "the backup was restored");
+    assert_eq!(history.state.epochs.current, Some(ClusterEpoch(22)), "the backup was restored");
     history.apply_internal(Kind::Recover { cluster_epoch: ClusterEpoch(24), survivor: "s1".into() });
     history.apply_internal(Kind::EstablishLeadership {
         server: ServerId(8),

@@ -10,13 +10,14 @@ pub fn summary(state: &State) -> String {
         "revision {} next_id {} now {} cluster_version {} leader_epoch {:?} settings {:?}\n",
         state.revision, state.next_id, state.now, state.cluster_version, state.leader_epoch, state.settings
     );
-    writeln!(text, "authority {:?} revoked {:?}", state.authority, state.revoked).expect("text");
-    writeln!(text, "token {:?}", state.operator_token).expect("text");
+    writeln!(text, "authority {:?} revoked {:?}", state.credentials.authority, state.credentials.revoked)
+        .expect("text");
+    writeln!(text, "token {:?}", state.credentials.operator_token).expect("text");
     let staged = state.staging.as_ref().map(|staging| staging.bytes());
     writeln!(
         text,
         "cluster_epoch {:?} previous {:?} {:?} {:?} staged {staged:?}",
-        state.cluster_epoch, state.previous_cluster_epoch, state.ancestor_epochs, state.restored
+        state.epochs.current, state.epochs.previous, state.epochs.ancestors, state.epochs.restored
     )
     .expect("text");
     for (key, job) in state.jobs.iter() {

@@ -124,7 +124,7 @@ impl Sim {
     pub fn publish(&mut self, server: usize, changes: Changes) {
         let host = &mut self.servers[server];
         let Some(leader) = &mut host.leader else { return };
-        if leader.view.clock_offset_ms != host.replica.state.clock_offset_ms {
+        if leader.view.clock.offset_ms != host.replica.state.clock.offset_ms {
             // The loops restart after a clock step, because their timers hold state times.
             (leader.queue, leader.memory, leader.controllers) = Default::default();
             leader.controllers.iter_mut().for_each(|slot| slot.dirty = true);

@@ -26,7 +26,7 @@ impl Sim {
         if let Some(at) = self.clients.requests.iter().position(|request| request.acked.is_none()) {
             return Some(format!("request {at} was never acknowledged"));
         }
-        if self.state.clock_offset_ms.unsigned_abs() > CLOCK_TOLERANCE_MS {
+        if self.state.clock.offset_ms.unsigned_abs() > CLOCK_TOLERANCE_MS {
             return Some("the state time does not follow the wall clock".into());
         }
         let now = self.server_time(self.leading.map_or(0, |lead| lead.server));

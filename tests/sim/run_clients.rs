@@ -49,7 +49,7 @@ impl Sim {
 
     /// Sets how far the wall clocks of all servers are ahead. A new error waits for the correction of the last one.
     pub fn set_clocks(&mut self, error_ms: i64) {
-        if error_ms == 0 || self.state.clock_offset_ms.unsigned_abs() <= CLOCK_TOLERANCE_MS {
+        if error_ms == 0 || self.state.clock.offset_ms.unsigned_abs() <= CLOCK_TOLERANCE_MS {
             trace_line!(self, "the wall clocks are {error_ms} ms ahead");
             self.clock_error_ms = error_ms;
         }
@@ -59,7 +59,7 @@ impl Sim {
     pub fn follow_wall_clock(&mut self, lead: Leadership) {
         let (error_ms, steady) = (self.clock_error_ms, self.steady_time(lead.server));
         let Some(leader) = self.leader(lead).filter(|leader| leader.epoch.is_some()) else { return };
-        if leader.view.clock_offset_ms.abs_diff(error_ms) > CLOCK_TOLERANCE_MS && !leader.is_stepping_clock {
+        if leader.view.clock.offset_ms.abs_diff(error_ms) > CLOCK_TOLERANCE_MS && !leader.is_stepping_clock {
             leader.is_stepping_clock = true;
             let step = Kind::StepClock { to: steady.shifted(error_ms) };
             self.propose(lead, Proposer::Clock, step, RequestId(0));

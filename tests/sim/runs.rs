@@ -129,7 +129,7 @@ impl JobChecks {
 
     fn check_times(&mut self, step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
         let (key, now) = (&record.key, step.after.now);
-        if now < step.before.now && step.before.clock_offset_ms >= FAR_AHEAD_MS {
+        if now < step.before.now && step.before.clock.offset_ms >= FAR_AHEAD_MS {
             // The times that the wrong clock has skipped over may still run.
             self.settled = self.settled.min(now);
             let is_slight = step.before.now.0 - now.0 < SLIGHTLY_EARLY_MS;

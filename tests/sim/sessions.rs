@@ -116,7 +116,7 @@ impl Sim {
         if let Some(leases) = &mut leader.leases {
             leases.renew(node, generation, now, timeout);
         }
-        let incarnation = leader.view.cluster_epoch;
+        let incarnation = leader.view.epochs.current;
         let Some(session) = leader.sessions.get_mut(&conn) else { return };
         session.generation = Some(generation);
         let held = session.held.iter().map(|(of, status)| (*of, status));
@@ -126,7 +126,7 @@ impl Sim {
             replaced_nodes: Vec::new(),
             earlier_executors: Vec::new(),
             position: Some(message::position(&leader.view)),
-            previous_cluster_epoch: leader.view.previous_cluster_epoch.map_or(0, |id| id.0),
+            previous_cluster_epoch: leader.view.epochs.previous.map_or(0, |id| id.0),
             heartbeat_ms: 1000,
             node_timeout_ms: timeout.as_millis() as u64,
         };

@@ -216,7 +216,7 @@ impl Sim {
 
     /// Returns a server's state time, which includes the clock steps that it has applied.
     pub fn server_time(&self, server: usize) -> Timestamp {
-        self.steady_time(server).shifted(self.servers[server].replica.state.clock_offset_ms)
+        self.steady_time(server).shifted(self.servers[server].replica.state.clock.offset_ms)
     }
 
     /// Returns the time that a server puts into its commands.
@@ -234,7 +234,7 @@ impl Sim {
         let machine = &self.machines[machine];
         client_core::task_machine::Now {
             boot: BootTime(1000 + self.now - machine.booted_at),
-            wall: Timestamp(START_TIME + self.now + machine.skew).shifted(self.state.clock_offset_ms),
+            wall: Timestamp(START_TIME + self.now + machine.skew).shifted(self.state.clock.offset_ms),
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use proto::ids::{ClusterEpoch, Revision};
 use proto::time::Timestamp;
-use server_core::state::State;
 use server_core::state::backup::{self, Meta};
+use server_core::state::{Epochs, State};
 
 use crate::sandbox::Sandbox;
 
@@ -12,7 +12,8 @@ const FILE: &str = "a.snapshot";
 /// Returns a sandbox that contains the snapshot of an empty cluster, and the bytes of that snapshot.
 fn setup() -> (Sandbox, Vec<u8>) {
     let sandbox = Sandbox::new();
-    let state = State { cluster_epoch: Some(ClusterEpoch(5)), revision: Revision(7), ..State::default() };
+    let epochs = Epochs { current: Some(ClusterEpoch(5)), ..Epochs::default() };
+    let state = State { epochs, revision: Revision(7), ..State::default() };
     let bytes = backup::write(&state, &Meta::new(&state, Timestamp(1_700_000_000_125)), Vec::new());
     let bytes = bytes.expect("writing to memory cannot fail");
     std::fs::write(sandbox.path(FILE), &bytes).expect("written");

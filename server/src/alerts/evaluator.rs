@@ -137,7 +137,7 @@ impl Evaluator {
                 return None;
             }
             // The start times in `observed` do not move with a clock step, so evaluate everything again.
-            if std::mem::replace(&mut self.clock_offset_ms, state.clock_offset_ms) != state.clock_offset_ms {
+            if std::mem::replace(&mut self.clock_offset_ms, state.clock.offset_ms) != state.clock.offset_ms {
                 (self.observed, self.due) = (Observed::default(), all_jobs(&state));
                 return Some(Instant::now());
             }

@@ -131,7 +131,7 @@ impl ConfigCache {
 
 /// Returns the cluster epoch as a string, for use as the prefix of message ids.
 pub(crate) fn cluster_epoch(state: &State) -> String {
-    state.cluster_epoch.map(|id| id.to_string()).unwrap_or_default()
+    state.epochs.current.map(|id| id.to_string()).unwrap_or_default()
 }
 
 /// Returns a warning if no channel could deliver a notification now.

@@ -82,7 +82,7 @@ impl Memory {
     }
 
     pub(super) fn now(&self) -> Timestamp {
-        self.anchor.0.plus(boottime().since(self.anchor.1)).shifted(self.inner.lock().state.clock_offset_ms)
+        self.anchor.0.plus(boottime().since(self.anchor.1)).shifted(self.inner.lock().state.clock.offset_ms)
     }
 
     pub(super) fn events(&self) -> broadcast::Receiver<EventBatch> {
@@ -112,7 +112,7 @@ impl Standalone {
         let anchor = (proto::time::now(), boottime());
         let mut state = State::standalone(host, anchor.0);
         // Message IDs must differ from those of other supervisors.
-        state.cluster_epoch = Some(ClusterEpoch(proto::ids::random_u64()));
+        state.epochs.current = Some(ClusterEpoch(proto::ids::random_u64()));
         let inner =
             Inner { state, config: Default::default(), events: Some(broadcast::Sender::new(EVENT_BATCHES)) };
         let memory =

@@ -53,7 +53,8 @@ impl Attempt {
         let mut message = error.message;
         let (name, source) = match self.credential {
             Some(credential) => {
-                let expired = || Some(cluster.snapshot().tokens.get(&credential.hash?)?.spec.name.clone());
+                let expired =
+                    || Some(cluster.snapshot().credentials.tokens.get(&credential.hash?)?.spec.name.clone());
                 let name = credential.caller(cluster).ok().map(|caller| caller.actor).or_else(expired);
                 // Anything without the prefix may be a password, which its hash could reveal.
                 let unknown = credential.hash.filter(|_| name.is_none() && credential.has_prefix);

@@ -84,7 +84,7 @@ impl Credential {
         if self.session_expires_at.is_some_and(|at| state.is_logged_out(hash, at.0)) {
             return Err(login_required("the session was logged out"));
         }
-        if let Some(token) = state.tokens.get(hash) {
+        if let Some(token) = state.credentials.tokens.get(hash) {
             let spec = &token.spec;
             if let Some(at) = token.expires_at().filter(|at| *at <= cluster.now()) {
                 let message = format!("token `{}` expired at {at}", spec.name);
@@ -97,7 +97,7 @@ impl Credential {
             let caller = Caller::token(&spec.name, spec.role, spec.scopes.clone());
             return Ok(Caller { source: self.source, ..caller });
         }
-        let stored = state.operator_token.as_ref();
+        let stored = state.credentials.operator_token.as_ref();
         let is_rotated = stored.is_some_and(|stored| !stored.initial);
         if stored.is_some_and(|stored| stored.hash.ct_eq(hash).into()) || (self.is_initial && !is_rotated) {
             return admin();

@@ -83,7 +83,7 @@ pub(crate) async fn run(cluster: Cluster, scheduled: ScheduledBackups) {
 
 /// Writes a backup if one is due and removes old backups. Returns the time until the next one.
 fn run_once(scheduled: &ScheduledBackups, state: &State, now: Timestamp) -> io::Result<Duration> {
-    let (dir, cluster_epoch) = (&scheduled.to, state.cluster_epoch.unwrap_or(ClusterEpoch(0)));
+    let (dir, cluster_epoch) = (&scheduled.to, state.epochs.current.unwrap_or(ClusterEpoch(0)));
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let mut files = names(dir)?;
     let mut step = scheduled.schedule.decide(&files, cluster_epoch, now);

@@ -98,8 +98,8 @@ fn fingerprint(state: &State) -> u64 {
     }
 
     let nodes: Vec<_> = state.nodes.iter().map(|(id, _)| id).collect();
-    let tokens: Vec<_> = state.tokens.keys().collect();
-    hasher.write(&encode(&(nodes, tokens, state.revoked.len(), &state.secrets.key)));
+    let tokens: Vec<_> = state.credentials.tokens.keys().collect();
+    hasher.write(&encode(&(nodes, tokens, state.credentials.revoked.len(), &state.secrets.key)));
     hasher.write(&encode(&(&state.settings, &state.ingress, state.alerts.config_revision)));
     hasher.finish()
 }

@@ -32,7 +32,7 @@ impl Clock {
     pub fn now(&self) -> Timestamp {
         let is_leading = self.anchor.lock().is_some();
         match self.steady().filter(|_| is_leading) {
-            Some(steady) => steady.shifted(self.view.snapshot().clock_offset_ms),
+            Some(steady) => steady.shifted(self.view.snapshot().clock.offset_ms),
             None => proto::time::now(),
         }
     }

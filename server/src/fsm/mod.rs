@@ -156,6 +156,6 @@ mod tests {
         let (mut other, view) = StateMachine::new();
         other.restore(1, &mut bytes.as_slice()).unwrap();
         other.batch_applied(1);
-        assert_eq!(view.snapshot().cluster_epoch, Some(ClusterEpoch(3)));
+        assert_eq!(view.snapshot().epochs.current, Some(ClusterEpoch(3)));
     }
 }

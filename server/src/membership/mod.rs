@@ -234,7 +234,7 @@ impl Membership {
             disk: DISK_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cluster: state.cluster_id().map_or(0, |id| id.0),
-            replaces: state.ancestor_epochs.iter().map(|epoch| epoch.0).collect(),
+            replaces: state.epochs.ancestors.iter().map(|epoch| epoch.0).collect(),
             formed,
             expect: config.expect,
             visible_peers: [config.own.id].into(),

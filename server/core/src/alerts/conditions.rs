@@ -347,7 +347,7 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let secrets = jobs.iter().filter_map(|it| super::rollouts::outdated_secrets(state, it, now));
     let external =
         nodes().flat_map(|node| external_services_down(state, node)).chain(super::links::findings(state));
-    let tokens = state.tokens.values().filter_map(|token| super::tokens::expiring(token, now));
+    let tokens = state.credentials.tokens.values().filter_map(|token| super::tokens::expiring(token, now));
     let overdue = nodes().filter_map(|node| maintenance::overdue(node, now));
     let others = secrets.chain(external).chain(overdue).chain(interruptions::findings(state, now));
     troubles.chain(super::memory::near_limits(state)).chain(tokens).map(Finding::from).chain(others).collect()

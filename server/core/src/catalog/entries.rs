@@ -10,7 +10,7 @@ use crate::state::{Alloc, State};
 
 /// Returns `None` for a revoked node, because the other nodes accept tunnels from every node in the catalog.
 pub(super) fn node_entry(state: &State, id: NodeId) -> Option<NodeEntry> {
-    if state.revoked.contains_key(&id.0) {
+    if state.credentials.revoked.contains_key(&id.0) {
         return None;
     }
 
@@ -20,7 +20,7 @@ pub(super) fn node_entry(state: &State, id: NodeId) -> Option<NodeEntry> {
         address: node.identity.address.clone(),
         tunnel_port: node.identity.tunnel_port(),
         is_up: node.is_up(),
-        key: state.enrolled_agents.get(&id).and_then(|agent| agent.key),
+        key: state.credentials.enrolled_agents.get(&id).and_then(|agent| agent.key),
     })
 }
 
@@ -174,7 +174,7 @@ fn service_entry(state: &State, alloc: &Alloc, spec: &Group, service: &Service) 
 
 /// Returns the allocations that a restore has removed from the state, but that still run in a group with an address.
 pub(super) fn unknown_copies(state: &State) -> impl Iterator<Item = (GroupKey, AllocId, CopyEntry)> {
-    let nodes = state.nodes.with_orphans().filter(|node| state.restored.is_some() && node.is_up());
+    let nodes = state.nodes.with_orphans().filter(|node| state.epochs.restored.is_some() && node.is_up());
     let unknown = nodes.flat_map(|node| node.unknown_allocs());
     unknown.filter(|unknown| state.allocs.get(unknown.id).is_none()).filter_map(|unknown| {
         let origin = unknown.origin;

@@ -11,13 +11,13 @@ use crate::state::{JobRecord, NodeRecord, State};
 
 /// A backup of `minijob dev` must not turn off HTTPS in the cluster that restores it.
 fn is_localhost(state: &State) -> bool {
-    state.ingress.settings.localhost && state.authority.is_none()
+    state.ingress.settings.localhost && state.credentials.authority.is_none()
 }
 
 /// Returns the nodes that get the routes and their keys.
 pub fn nodes(state: &State) -> impl Iterator<Item = &NodeRecord> {
     let mut ids = state.ingress.settings.nodes.clone();
-    if is_localhost(state) && !state.routed_jobs.is_empty() {
+    if is_localhost(state) && !state.job_indexes.routed.is_empty() {
         ids.extend(state.nodes.values().map(|node| node.identity.id));
     }
     ids.into_iter().filter_map(|id| state.nodes.get(&id).map(AsRef::as_ref))
@@ -38,7 +38,7 @@ pub fn routes(state: &State) -> Vec<RouteEntry> {
         all.push(RouteEntry { route, earlier_ports: Vec::new(), group: None, is_stopped: false });
     }
 
-    for record in state.routed_jobs.iter().filter_map(|key| state.jobs.get(key)) {
+    for record in state.job_indexes.routed.iter().filter_map(|key| state.jobs.get(key)) {
         for (name, group) in &record.current().job.groups {
             all.extend(group.routes.iter().map(|route| RouteEntry {
                 route: Route { port: group.route_port(route).map(str::to_owned), ..route.clone() },
@@ -126,11 +126,12 @@ pub fn config(state: &State) -> Config {
 pub(super) fn may_differ(old: &State, new: &State) -> bool {
     let mut changed_jobs = new.jobs.changed_since(&old.jobs).filter_map(|(before, after)| before.zip(after));
     old.ingress != new.ingress
-        || old.routed_jobs != new.routed_jobs
+        || old.job_indexes.routed != new.job_indexes.routed
         || !old.secrets.all.ptr_eq(&new.secrets.all)
         || is_localhost(old) != is_localhost(new)
-        || changed_jobs
-            .any(|(before, after)| before.modified != after.modified && new.routed_jobs.contains(&*after.key))
+        || changed_jobs.any(|(before, after)| {
+            before.modified != after.modified && new.job_indexes.routed.contains(&*after.key)
+        })
 }
 
 /// Returns the hosts that need an ACME order now. There are none while no ingress node could answer a challenge.

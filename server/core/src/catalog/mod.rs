@@ -112,7 +112,7 @@ impl Builder {
 
     /// Updates the rows to describe `state`. Returns the number of nodes, groups and allocations that it had to examine.
     pub fn advance(&mut self, state: &State) -> usize {
-        if self.state.cluster_epoch != state.cluster_epoch {
+        if self.state.epochs.current != state.epochs.current {
             // After a restore, an ID can refer to another allocation.
             *self = Self::default();
         }
@@ -135,8 +135,8 @@ impl Builder {
     }
 
     fn advance_nodes(&mut self, old: &State, state: &State) -> usize {
-        let revoked = changed_keys(&old.revoked, &state.revoked).map(NodeId);
-        let enrolled = changed_keys(&old.enrolled_agents, &state.enrolled_agents);
+        let revoked = changed_keys(&old.credentials.revoked, &state.credentials.revoked).map(NodeId);
+        let enrolled = changed_keys(&old.credentials.enrolled_agents, &state.credentials.enrolled_agents);
 
         let mut examined = 0;
         for id in revoked.chain(enrolled).chain(state.nodes.changed_since(&old.nodes)) {

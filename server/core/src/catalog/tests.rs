@@ -120,7 +120,7 @@ fn revoked_node_is_omitted_and_the_others_have_their_newest_key() {
     assert_eq!(updates(&mut builder, &world), [Update::Node(node, None)]);
     world.apply(Kind::RevokeMember { id: node.0, revoked: None });
     assert!(matches!(&updates(&mut builder, &world)[..], [Update::Node(_, Some(it))] if it.key.is_none()));
-    world.state.enrolled_agents.entry(node).or_default().key = Some([7; 32]);
+    world.state.credentials.enrolled_agents.entry(node).or_default().key = Some([7; 32]);
     assert!(
         matches!(&updates(&mut builder, &world)[..], [Update::Node(_, Some(it))] if it.key == Some([7; 32]))
     );

@@ -113,7 +113,7 @@ fn is_live_session(state: &State, node: NodeId, generation: Generation) -> bool 
 /// extra time to find the servers before its allocations are replaced.
 fn first_lease(state: &State, node: &NodeRecord) -> Duration {
     let timeout = state.settings.node_timeout;
-    match state.restored {
+    match state.epochs.restored {
         Some(restored) if state.awaits_report(node) => {
             timeout.max(RESTORE_GRACE_PERIOD.saturating_sub(state.now.since(restored.at)))
         }

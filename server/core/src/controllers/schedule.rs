@@ -19,7 +19,7 @@ pub struct ScheduleController;
 
 impl Controller for ScheduleController {
     fn decide(&self, state: &State, now: Timestamp) -> Step {
-        let due = state.due_schedules.iter().take_while(|(due, _)| *due <= now);
+        let due = state.job_indexes.due_schedules.iter().take_while(|(due, _)| *due <= now);
         let mut size = 0;
         let steps = due.filter_map(|(_, key)| advance(state.jobs.get(key)?, now)).take_while(|step| {
             size += 1 + step.missed.len() / 10;
@@ -27,7 +27,7 @@ impl Controller for ScheduleController {
         });
         let steps: Vec<ScheduleStep> = steps.collect();
         let proposals = if steps.is_empty() { Vec::new() } else { vec![Kind::AdvanceSchedules(steps)] };
-        Step { proposals, wake_at: state.due_schedules.get_min().map(|(due, _)| *due) }
+        Step { proposals, wake_at: state.job_indexes.due_schedules.get_min().map(|(due, _)| *due) }
     }
 
     fn is_punctual(&self) -> bool {

@@ -123,7 +123,7 @@ pub(super) fn whole_job(
 
 /// Returns the colocated jobs that have a node, lowest priority first.
 pub(super) fn placed_jobs(state: &State) -> Vec<(&JobRecord, NodeId)> {
-    let records = state.colocated_jobs.iter().filter_map(|key| state.jobs.get(key));
+    let records = state.job_indexes.colocated.iter().filter_map(|key| state.jobs.get(key));
     let mut jobs: Vec<_> = records.filter_map(|record| Some((record.as_ref(), record.node?))).collect();
     jobs.sort_by_key(|(record, _)| record.current().job.priority);
     jobs

@@ -107,7 +107,7 @@ impl Simulation {
         let first_new = AllocId(self.state.next_id);
         for _ in 0..MAX_START_ROUNDS {
             self.settle(keys);
-            let colocated = self.state.colocated_jobs.clone();
+            let colocated = self.state.job_indexes.colocated.clone();
             if colocated.iter().filter(|key| simulate_starts(&mut self.state, key, first_new)).count() == 0 {
                 return;
             }

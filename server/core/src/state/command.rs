@@ -285,7 +285,7 @@ pub enum Kind {
     RevokeToken {
         name: String,
     },
-    /// Ends a browser session. See [`super::State::logouts`].
+    /// Ends a browser session. See [`super::Credentials::logouts`].
     LogOut {
         hash: proto::token::TokenHash,
         session: u64,

@@ -33,19 +33,24 @@ impl State {
             self.check_job(job, &mut violations);
             ensure(&mut violations, self.job_uids.get(key).is_some(), || format!("job {key} has no UID"));
         }
-        ensure(&mut violations, self.system_jobs.iter().all(|key| self.jobs.get(key).is_some()), || {
-            "the system job index lists a job that does not exist".to_owned()
-        });
+        ensure(
+            &mut violations,
+            self.job_indexes.system.iter().all(|key| self.jobs.get(key).is_some()),
+            || "the system job index lists a job that does not exist".to_owned(),
+        );
         ensure(&mut violations, self.audit.is_consistent(), || {
             "the audit quotas are inconsistent".to_owned()
         });
-        let is_overused =
-            self.join_tokens.values().any(|token| token.uses.is_some_and(|uses| token.used > uses));
+        let is_overused = self
+            .credentials
+            .join_tokens
+            .values()
+            .any(|token| token.uses.is_some_and(|uses| token.used > uses));
         ensure(&mut violations, !is_overused, || "a join token was used too often".to_owned());
         let mut dependents = Dependents::default();
         self.jobs.iter().for_each(|(_, job)| dependents.replace(None, Some(&job.current().job)));
-        ensure(&mut violations, dependents == self.dependents, || {
-            format!("the dependency index is inconsistent: {:?}", self.dependents)
+        ensure(&mut violations, dependents == self.job_indexes.dependents, || {
+            format!("the dependency index is inconsistent: {:?}", self.job_indexes.dependents)
         });
         for (id, alloc) in self.allocs.iter() {
             self.check_alloc(id, alloc, &mut violations);
@@ -60,12 +65,12 @@ impl State {
             });
         }
         let due = self.jobs.iter().filter_map(|(key, job)| Some((job.runs.cursor?.due()?, key.clone())));
-        ensure(&mut violations, self.due_schedules == due.collect(), || {
+        ensure(&mut violations, self.job_indexes.due_schedules == due.collect(), || {
             "the schedule index is inconsistent".to_owned()
         });
         self.check_secrets(&mut violations);
         violations.extend(self.check_addresses());
-        let current = || self.tokens.values().filter(|token| !token.is_replaced);
+        let current = || self.credentials.tokens.values().filter(|token| !token.is_replaced);
         let names: BTreeSet<_> = current().map(|token| &token.spec.name).collect();
         ensure(&mut violations, names.len() == current().count(), || {
             "two tokens have the same name".to_owned()
@@ -241,7 +246,7 @@ impl State {
     /// Checks that a colocated job is on one node, which is the job's node unless all allocations are stopping.
     fn check_colocation(&self, job: &JobRecord, violations: &mut Vec<String>) {
         let colocate = job.current().job.colocate;
-        let is_listed = self.colocated_jobs.contains(job.key.as_ref());
+        let is_listed = self.job_indexes.colocated.contains(job.key.as_ref());
         ensure(violations, is_listed == colocate && (colocate || job.node.is_none()), || {
             format!("the colocation of job {} is inconsistent", job.key)
         });
@@ -255,7 +260,7 @@ impl State {
     fn check_system_groups(&self, job: &JobRecord, violations: &mut Vec<String>) {
         let current = job.current();
         let is_system = |group: &Group| group.kind.is_per_node();
-        let listed = self.system_jobs.contains(job.key.as_ref());
+        let listed = self.job_indexes.system.contains(job.key.as_ref());
         ensure(violations, listed == current.job.groups.values().any(|group| is_system(group)), || {
             format!("the system job index is inconsistent for {}", job.key)
         });

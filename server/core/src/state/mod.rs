@@ -24,6 +24,7 @@ mod table;
 pub mod volumes;
 
 pub use access::apply::members::MAX_REVOKED_MEMBERS;
+pub use access::credentials::Credentials;
 pub use access::enrollment::{
     AgentCredential, Certification, EnrolledAgent, EnrollmentChange, JoinTokenRecord,
 };
@@ -47,6 +48,8 @@ pub use allocs::touched::{Touched, Touches};
 pub use allocs::unknown::{Orphan, RECONNECT_TIME, RESTORE_GRACE_PERIOD, SlotHold, UnknownAlloc};
 pub use changes::{Applied, Changes, Outcome, RejectedRange, Rejection};
 pub use cluster::backup;
+pub use cluster::clock::{Clock, MovedRecords};
+pub use cluster::epochs::{Epochs, RestorePoint};
 pub use cluster::settings::{Setting, SettingChange, SettingRange, SettingValue, Settings, Strategy};
 pub use cluster::staging::{RESTORE_BYTES_MAX, Staging};
 pub use cluster::version::{MAX_CLUSTER_VERSION, next_cluster_version};
@@ -67,6 +70,7 @@ pub use jobs::colocation::{MoveCause, reruns_after_move};
 pub use jobs::dependents::Dependents;
 pub use jobs::group_state::{FailedSlot, GroupState, Restarting, Wait};
 pub use jobs::images;
+pub use jobs::indexes::JobIndexes;
 pub use jobs::node_slots::NodeSlots;
 pub use jobs::passwords;
 pub use jobs::rebalance::{Move, Obstacle, Rebalance};
@@ -102,35 +106,15 @@ use codec::rows;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct State {
-    /// Identifies the cluster since its bootstrap or its last restore. `None` before the first leader is
-    /// established.
-    pub cluster_epoch: Option<ClusterEpoch>,
-    /// The cluster epoch of the backup that this state was restored from.
-    pub previous_cluster_epoch: Option<ClusterEpoch>,
-    /// Earlier cluster epochs that this one was restored from or replaced, oldest first. Agents from these
-    /// epochs are accepted.
-    #[serde(with = "rows")]
-    pub ancestor_epochs: imbl::Vector<ClusterEpoch>,
-    /// The restore that started the current cluster epoch, if any.
-    pub restored: Option<RestorePoint>,
-    /// The cluster id that the servers use among themselves. Set by a restore; until then the id equals the
-    /// cluster epoch.
-    pub stable_id: Option<ClusterEpoch>,
+    pub epochs: Epochs,
     /// The number of commands applied so far.
     pub revision: Revision,
     /// The id of the next allocation.
     pub next_id: u64,
-    /// The state time: the latest timestamp of any applied command, plus `clock_offset_ms`. It follows the
+    /// The state time: the latest timestamp of any applied command, plus [`Clock::offset_ms`]. It follows the
     /// leader's wall clock, and only [`Kind::StepClock`] can decrease it.
     pub now: Timestamp,
-    /// The sum of all clock steps.
-    pub clock_offset_ms: i64,
-    /// The state time after the last long forward step. See [`State::age_of`].
-    pub clock_jumped_at: Timestamp,
-    /// The records that the last long clock step has moved, if it was a backward step.
-    pub moved_back: MovedRecords,
-    /// The last long clock steps that have not been undone, oldest first.
-    pub clock_steps: Vec<ClockStep>,
+    pub clock: Clock,
     /// Selects the behavior of `apply`. The leader raises it when all servers support a higher version.
     #[serde(skip)]
     pub cluster_version: u32,
@@ -140,28 +124,9 @@ pub struct State {
     /// rejected.
     pub last_plan_seq: u64,
     pub settings: Settings,
-    /// The cluster CA. `None` if the cluster does not use certificates.
-    pub authority: Option<Arc<Authority>>,
-    /// The join tokens, by ID. Expired ones are removed when a token is created or revoked.
-    #[serde(with = "rows")]
-    pub join_tokens: imbl::OrdMap<String, JoinTokenRecord>,
-    /// The newest certificate of each agent. An entry outlives its node, so that the certificate can be refused.
-    #[serde(with = "rows")]
-    pub enrolled_agents: imbl::OrdMap<NodeId, EnrolledAgent>,
-    /// Revoked members, by id.
-    #[serde(with = "rows")]
-    pub revoked: imbl::OrdMap<u64, Revocation>,
+    pub credentials: Credentials,
     /// The reschedule pause after a mass node loss. If `None`, lost allocations are replaced immediately.
     pub reschedule_pause: Option<Arc<ReschedulePause>>,
-    /// The admin token. `None` without a cluster key, in which case the server uses a local token.
-    pub operator_token: Option<OperatorToken>,
-    /// The other API tokens, by hash. Expired tokens are included.
-    #[serde(with = "rows")]
-    pub tokens: imbl::OrdMap<proto::token::TokenHash, Arc<ApiToken>>,
-    /// The browser sessions that were logged out, by the hash of their token. A session is identified by the expiry
-    /// time in its cookie, in milliseconds, which a step of the clock must not change.
-    #[serde(with = "rows")]
-    pub logouts: imbl::OrdMap<proto::token::TokenHash, std::collections::BTreeSet<u64>>,
     pub volumes: volumes::Volumes,
     /// All jobs, including stopped ones.
     #[serde(with = "rows")]
@@ -170,24 +135,12 @@ pub struct State {
     #[serde(with = "rows")]
     pub job_uids: JobUids,
     pub addresses: Addresses,
-    /// The jobs that have a system group. They are reevaluated whenever a node becomes schedulable.
     #[serde(skip)]
-    pub system_jobs: imbl::OrdSet<JobKey>,
-    /// The jobs whose current version sets `colocate`.
-    #[serde(skip)]
-    pub colocated_jobs: imbl::OrdSet<JobKey>,
-    /// The jobs that have a route in one of their retained versions.
-    #[serde(skip)]
-    pub routed_jobs: imbl::OrdSet<JobKey>,
+    pub job_indexes: JobIndexes,
     pub ingress: ingress::Ingress,
-    /// The periodic jobs, ordered by [`Cursor::due`].
-    #[serde(skip)]
-    pub due_schedules: imbl::OrdSet<(Timestamp, JobKey)>,
     /// All registered nodes that have not been purged.
     #[serde(with = "rows")]
     pub nodes: Nodes,
-    #[serde(skip)]
-    pub dependents: Dependents,
     /// All allocations, including terminal ones that have not been garbage collected.
     #[serde(with = "rows")]
     pub allocs: Pages<Alloc>,
@@ -210,22 +163,6 @@ pub struct State {
     pub staging: Option<Staging>,
 }
 
-/// The effect of a clock step on recorded times, such as those of events.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MovedRecords {
-    /// Only later records move.
-    pub after: Timestamp,
-    pub by_ms: i64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestorePoint {
-    pub at: Timestamp,
-    /// The backup knew every allocation of its cluster epoch with a lower ID.
-    pub next_id: u64,
-    pub revision: Revision,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderEpochRecord {
     /// The revision at which the leader epoch began.
@@ -238,40 +175,23 @@ pub struct LeaderEpochRecord {
 impl Default for State {
     fn default() -> Self {
         Self {
-            cluster_epoch: None,
-            previous_cluster_epoch: None,
-            ancestor_epochs: imbl::Vector::new(),
-            restored: None,
-            stable_id: None,
+            epochs: Epochs::default(),
             revision: Revision(0),
             next_id: 1,
             now: Timestamp(0),
-            clock_offset_ms: 0,
-            clock_jumped_at: Timestamp(0),
-            moved_back: MovedRecords::default(),
-            clock_steps: Vec::new(),
-            due_schedules: imbl::OrdSet::default(),
+            clock: Clock::default(),
             cluster_version: 1,
             leader_epoch: None,
             last_plan_seq: 0,
             settings: Settings::default(),
-            authority: None,
-            join_tokens: imbl::OrdMap::default(),
-            enrolled_agents: imbl::OrdMap::default(),
-            revoked: imbl::OrdMap::default(),
+            credentials: Credentials::default(),
             reschedule_pause: None,
-            operator_token: None,
-            tokens: imbl::OrdMap::default(),
-            logouts: imbl::OrdMap::default(),
             volumes: volumes::Volumes::default(),
             jobs: Jobs::default(),
             job_uids: JobUids::default(),
             addresses: Addresses::default(),
-            system_jobs: imbl::OrdSet::default(),
-            colocated_jobs: imbl::OrdSet::default(),
-            routed_jobs: imbl::OrdSet::default(),
+            job_indexes: JobIndexes::default(),
             ingress: ingress::Ingress::default(),
-            dependents: Dependents::default(),
             nodes: Nodes::default(),
             allocs: Pages::default(),
             stabilizing: imbl::OrdSet::default(),
@@ -290,14 +210,14 @@ impl State {
     /// change on restore.
     #[must_use]
     pub fn cluster_id(&self) -> Option<ClusterEpoch> {
-        self.stable_id.or(self.cluster_epoch)
+        self.epochs.stable_id.or(self.epochs.current)
     }
 
     /// Returns whether this state was restored from the given cluster epoch or replaced it. Agents from such
     /// an epoch belong to this cluster.
     #[must_use]
     pub fn descends_from(&self, epoch: ClusterEpoch) -> bool {
-        self.previous_cluster_epoch == Some(epoch) || self.ancestor_epochs.contains(&epoch)
+        self.epochs.previous == Some(epoch) || self.epochs.ancestors.contains(&epoch)
     }
 
     /// Returns whether `generation` identifies the node's current session.

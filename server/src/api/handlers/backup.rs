@@ -46,7 +46,7 @@ pub async fn save_snapshot(
 ) -> Result<impl Stream<Item = Result<Bytes, Error>> + Send + use<>, Error> {
     caller.require(Capability::Admin)?;
     let (state, now) = (cluster.snapshot(), cluster.now());
-    if state.cluster_epoch.is_none() {
+    if state.epochs.current.is_none() {
         return Err(Error::unavailable("this server is not part of a cluster yet")
             .hint("run `minijob server members` to see which servers are down"));
     }

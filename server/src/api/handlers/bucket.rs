@@ -38,7 +38,7 @@ impl Handler for SetBucket {
         // The snapshots of a new, empty cluster would become the newest ones of the cluster that was lost.
         let state = call.cluster.snapshot();
         if let Some((_, epoch, taken_at)) = newest_first(&names).first()
-            && state.cluster_epoch != Some(*epoch)
+            && state.epochs.current != Some(*epoch)
             && !state.descends_from(*epoch)
         {
             let message = format!("{} has snapshots of another cluster, the last from {taken_at}", self.url);

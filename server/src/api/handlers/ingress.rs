@@ -79,7 +79,7 @@ fn changed_settings(state: &State, request: ConfigureIngress) -> Result<IngressS
 
     settings.access_log = request.access_log.unwrap_or(settings.access_log);
     settings.localhost = request.localhost.unwrap_or(settings.localhost);
-    if request.localhost == Some(true) && state.authority.is_some() {
+    if request.localhost == Some(true) && state.credentials.authority.is_some() {
         return Err(Error::refused("`localhost` is only for a cluster without TLS"));
     }
     Ok(settings)

@@ -43,7 +43,7 @@ impl Handler for CreateJoinToken {
         let (id, hash) = (token.id(), token.hash());
         let change = EnrollmentChange::CreateToken { id: id.clone(), hash, node, uses, ttl };
         cluster.write(caller, request, Kind::Enrollment(change)).await?;
-        let view = cluster.snapshot().join_tokens.get(&id).map(|record| view((&id, record)));
+        let view = cluster.snapshot().credentials.join_tokens.get(&id).map(|record| view((&id, record)));
         let view = view.ok_or_else(|| Error::conflict(format!("join token `{id}` was revoked")))?;
         let mut servers: Vec<String> =
             cluster.raft().members().into_iter().map(|it| it.member.addr).collect();
@@ -58,7 +58,8 @@ impl Handler for CreateJoinToken {
 impl Handler for ListJoinTokens {
     async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<JoinTokenList, Error> {
         let (state, now) = (cluster.snapshot(), cluster.now());
-        let mut items: Vec<_> = state.join_tokens.iter().map(view).filter(|it| it.expires_at > now).collect();
+        let mut items: Vec<_> =
+            state.credentials.join_tokens.iter().map(view).filter(|it| it.expires_at > now).collect();
         items.sort_by_key(|token| token.expires_at);
         Ok(JoinTokenList { items, next: None, revision: state.revision, warnings: Vec::new() })
     }

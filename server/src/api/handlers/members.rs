@@ -107,11 +107,11 @@ fn all_members(state: &State, servers: &[MemberStatus]) -> BTreeMap<ServerId, Me
         servers.iter().map(|status| view(status.member.id, MemberRole::Server, &status.member.name));
     let of_nodes = state.nodes.iter().map(|(id, node)| view(id.0, MemberRole::Agent, &node.identity.name));
     let mut all: BTreeMap<_, _> = of_servers.chain(of_nodes).map(|view| (view.id, view)).collect();
-    for (id, agent) in &state.enrolled_agents {
+    for (id, agent) in &state.credentials.enrolled_agents {
         let new = || unregistered(id.0, MemberRole::Agent, &agent.name);
         all.entry(ServerId(id.0)).or_insert_with(new).purged = agent.purged.is_some();
     }
-    for (id, revocation) in &state.revoked {
+    for (id, revocation) in &state.credentials.revoked {
         let role = MemberRole::from_name(&revocation.role).unwrap_or(MemberRole::Unknown);
         let member = all.entry(ServerId(*id)).or_insert_with(|| unregistered(*id, role, &revocation.name));
         (member.revoked, member.revoked_until) = (true, Some(revocation.until));

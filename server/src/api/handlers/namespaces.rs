@@ -32,7 +32,8 @@ pub(super) fn check_allow_from(
     }
     // A namespace has no record. It exists while a job, a secret or the scope of a token is in it.
     let keys = state.jobs.keys().chain(state.secrets.all.keys()).chain([&job.key]);
-    let scopes = state.tokens.values().flat_map(|token| &token.spec.scopes).map(|scope| &scope.namespace);
+    let scopes =
+        state.credentials.tokens.values().flat_map(|token| &token.spec.scopes).map(|scope| &scope.namespace);
     let names = keys.map(|key| &key.namespace).chain(scopes).chain(submitted);
     let existing: BTreeSet<&str> = names.map(String::as_str).chain([DEFAULT_NAMESPACE]).collect();
     let Some((group, name)) = new.find(|(_, name)| !existing.contains(name)) else { return Ok(()) };

@@ -53,10 +53,12 @@ impl Handler for RotateToken {
         }
         let state = cluster.snapshot();
         let old =
-            state.tokens.values().find(|it| !it.is_replaced && it.spec.name == name).ok_or_else(|| {
-                Error::not_found(format!("token `{name}` not found"))
-                    .hint("`minijob token list` lists all tokens")
-            })?;
+            state.credentials.tokens.values().find(|it| !it.is_replaced && it.spec.name == name).ok_or_else(
+                || {
+                    Error::not_found(format!("token `{name}` not found"))
+                        .hint("`minijob token list` lists all tokens")
+                },
+            )?;
         let spec = TokenSpec { ttl: ttl.map(|ttl| ttl.0).or(old.spec.ttl), ..old.spec.clone() };
         let secret = token.unwrap_or_else(|| token::generate(only_namespace(&spec.scopes)));
         let invalid = |problem| Error::invalid(format!("cannot rotate the token: {problem}"));
@@ -147,7 +149,8 @@ fn all(state: &State, now: Timestamp) -> impl Iterator<Item = TokenView> {
         expires_at: None,
         old_secret_expires_at: None,
     };
-    let (old, current): (Vec<_>, Vec<_>) = state.tokens.values().partition(|token| token.is_replaced);
+    let (old, current): (Vec<_>, Vec<_>) =
+        state.credentials.tokens.values().partition(|token| token.is_replaced);
     let view = move |token: &ApiToken| TokenView {
         name: token.spec.name.clone(),
         role: token.spec.role,

@@ -43,7 +43,7 @@ pub fn ingress_status(
 }
 
 pub(super) fn routes_of(state: &State, record: &JobRecord) -> Vec<RouteView> {
-    if !state.routed_jobs.contains(&*record.key) {
+    if !state.job_indexes.routed.contains(&*record.key) {
         return Vec::new();
     }
     ingress_status(state, &TrafficByRoute::default(), |job| job == Some(&record.key)).routes

@@ -515,7 +515,7 @@ fn unavailable_docker_is_a_failure_only_for_a_container_that_does_not_run() {
     away.attributes.insert("docker.error".into(), "/run/d.sock: Connection refused".into());
     let alloc = world.state.allocs.get(id).expect("the allocation");
     let held = AllocStatus::new(id, 0, alloc.state, alloc.tasks.to_vec());
-    let reported = vec![(world.state.cluster_epoch.expect("a cluster"), held, alloc.resources)];
+    let reported = vec![(world.state.epochs.current.expect("a cluster"), held, alloc.resources)];
     world.apply(Kind::RegisterNode { identity: away, reported, seen: None });
     assert_eq!(brief(&world, "web").0, Health::Healthy);
 

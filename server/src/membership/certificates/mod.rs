@@ -154,7 +154,7 @@ impl Certificates {
     /// decrypts it.
     #[must_use]
     pub fn sealed_with(&self, state: &State) -> Option<u64> {
-        let sealed_with = state.authority.as_ref()?.sealed_with;
+        let sealed_with = state.credentials.authority.as_ref()?.sealed_with;
         self.key_fingerprints().contains(&sealed_with).then_some(sealed_with)
     }
 
@@ -163,7 +163,7 @@ impl Certificates {
     /// # Errors
     /// Fails if no valid key decrypts the CA, or with [`Error::Seal`] if encryption fails.
     pub fn reseal(&self, state: &State) -> Result<Authority, Error> {
-        let trust = state.authority.as_ref().ok_or(Error::NotReady)?.trust.clone();
+        let trust = state.credentials.authority.as_ref().ok_or(Error::NotReady)?.trust.clone();
         Ok(Authority { trust, ..self.sealed(&*self.authority(state)?)? })
     }
 
@@ -193,7 +193,7 @@ impl Certificates {
     }
 
     fn derive_join_tokens(&self, state: &State, label: &str) -> Vec<JoinToken> {
-        let Some(authority) = &state.authority else { return Vec::new() };
+        let Some(authority) = &state.credentials.authority else { return Vec::new() };
         let derive = |secret: &Secret| JoinToken::new(&authority.trust, &mac(secret, label.as_bytes()));
         self.shared.keys.enroll_secrets().iter().map(derive).collect()
     }
@@ -284,7 +284,7 @@ impl Certificates {
 
     /// Returns the state's CA, or the local CA if the state has none yet.
     fn authority(&self, state: &State) -> Result<Arc<Ca>, Error> {
-        let Some(authority) = &state.authority else {
+        let Some(authority) = &state.credentials.authority else {
             return self.shared.local_ca.lock().clone().ok_or(Error::NotReady);
         };
         let mut opened = self.shared.decrypted_ca.lock();

@@ -54,7 +54,7 @@ pub(super) async fn run(certificates: &Certificates, cluster: &Cluster) {
 async fn step(certificates: &Certificates, cluster: &Cluster) -> Result<Duration, Error> {
     let state = cluster.snapshot();
     let credentials = certificates.credentials();
-    credentials.set_revoked(state.revoked.iter().map(|(id, _)| *id).collect());
+    credentials.set_revoked(state.credentials.revoked.iter().map(|(id, _)| *id).collect());
     let (status, wait) = observe(certificates, cluster, &state);
     match decide(status) {
         PkiStep::Idle => {
@@ -66,7 +66,11 @@ async fn step(certificates: &Certificates, cluster: &Cluster) -> Result<Duration
         PkiStep::StoreCa => return put_ca(certificates, cluster).await.map(|()| wait),
         PkiStep::IssueCertificate => {
             let ca = certificates.authority(&state)?;
-            let trust = state.authority.as_ref().map_or_else(|| ca.certificate_pem(), |it| it.trust.clone());
+            let trust = state
+                .credentials
+                .authority
+                .as_ref()
+                .map_or_else(|| ca.certificate_pem(), |it| it.trust.clone());
             // A restore has replaced the CA. If this server forgot that in a crash, it would return to the previous
             // CA, and could not reach the others to catch up.
             let is_new_ca = credentials.is_enrolled() && trust != credentials.trust_pem();
@@ -94,12 +98,15 @@ fn observe(certificates: &Certificates, cluster: &Cluster, state: &State) -> (Pk
     let credentials = certificates.credentials();
     let renewal =
         credentials.identity().map(|identity| renew::decide(&identity, now(), certificates.shared.own.id));
-    let is_trust_current =
-        state.authority.as_ref().is_none_or(|authority| authority.trust == credentials.trust_pem());
+    let is_trust_current = state
+        .credentials
+        .authority
+        .as_ref()
+        .is_none_or(|authority| authority.trust == credentials.trust_pem());
     let status = PkiStatus {
         is_leader: cluster.leader_epoch().is_some(),
-        has_cluster_ca: state.authority.is_some(),
-        has_token: state.operator_token.is_some(),
+        has_cluster_ca: state.credentials.authority.is_some(),
+        has_token: state.credentials.operator_token.is_some(),
         has_local_ca: certificates.shared.local_ca.lock().is_some(),
         is_enrolled: credentials.is_enrolled() && is_trust_current,
         is_renewal_due: matches!(renewal, Some(Renewal::Due(_) | Renewal::Expired(_))),

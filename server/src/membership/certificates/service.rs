@@ -31,8 +31,13 @@ impl Service {
     ) -> Result<Response<v1::RenewResponse>, Error> {
         self.cluster.confirm_leadership().await?;
         let state = self.cluster.snapshot();
-        let trust =
-            state.authority.as_ref().ok_or_else(|| to_api_error(CertificateError::NotReady))?.trust.clone();
+        let trust = state
+            .credentials
+            .authority
+            .as_ref()
+            .ok_or_else(|| to_api_error(CertificateError::NotReady))?
+            .trust
+            .clone();
         let ca = self.certificates.authority(&state).map_err(to_api_error)?;
         let certificate = ca.issue(request, member, &[], now());
         let certificate = certificate.map_err(|error| Error::invalid(error.to_string()))?;
@@ -97,7 +102,7 @@ impl v1::enrollment_server::Enrollment for Service {
         let state = self.cluster.snapshot();
         self.check_unambiguous(&state, &enrollment.member)?;
         let ca = self.certificates.authority(&state).map_err(to_api_error)?;
-        let granted = match state.authority.as_deref() {
+        let granted = match state.credentials.authority.as_deref() {
             Some(authority) => authority.clone(),
             None => self.certificates.sealed(&ca).map_err(to_api_error)?,
         };
@@ -117,7 +122,7 @@ impl v1::enrollment_server::Enrollment for Service {
     }
 
     async fn get_ca(&self, _: Request<v1::GetCaRequest>) -> Result<Response<v1::GetCaResponse>, Status> {
-        let authority = self.cluster.snapshot().authority.clone();
+        let authority = self.cluster.snapshot().credentials.authority.clone();
         let authority = authority.ok_or_else(|| to_api_error(CertificateError::NotReady))?;
         Ok(Response::new(v1::GetCaResponse { trust: authority.trust.clone() }))
     }

@@ -14,7 +14,9 @@ fn config(dir: &TempDir, name: &str, key: &ClusterKey) -> Config {
 }
 
 fn state_of(authority: Authority) -> State {
-    State { authority: Some(Arc::new(authority)), ..State::default() }
+    let credentials =
+        server_core::state::Credentials { authority: Some(Arc::new(authority)), ..Default::default() };
+    State { credentials, ..State::default() }
 }
 
 #[test]
@@ -41,7 +43,7 @@ fn state_ca_decrypts_only_with_its_cluster_key() {
     let ca = Ca::create("c").unwrap();
     let state = state_of(certificates.sealed(&ca).unwrap());
     assert_eq!(certificates.authority(&state).unwrap().certificate_pem(), ca.certificate_pem());
-    let sealed = &state.authority.as_ref().unwrap().sealed;
+    let sealed = &state.credentials.authority.as_ref().unwrap().sealed;
     assert!(!sealed.windows(7).any(|collector| collector == b"PRIVATE"));
     let other = config(&tempfile::tempdir().unwrap(), "s1", &ClusterKey::generate().unwrap());
     let dir = tempfile::tempdir().unwrap();

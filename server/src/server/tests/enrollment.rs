@@ -40,7 +40,8 @@ impl TlsServer {
         let config = Config { key: Some(self.key.clone()), ..Config::new(self.dir.path(), "s0", listener) };
         self.server = Some(start(config).await.expect("the server starts"));
         self.until("the server is the leader and its state has the CA", |server| {
-            server.cluster().leader_epoch().is_some() && server.cluster().snapshot().authority.is_some()
+            server.cluster().leader_epoch().is_some()
+                && server.cluster().snapshot().credentials.authority.is_some()
         })
         .await;
         self.until("the server has written its join token", |_| self.dir.path().join("join-token").exists())
@@ -263,7 +264,7 @@ async fn a_server_renews_its_own_certificate_when_it_is_due() {
     let credentials = fixture.server().credentials().unwrap().clone();
     let (own, fresh) = (credentials.identity().unwrap().member, credentials.identity().unwrap().expires_at);
     fixture.until("the CA file is removed", |_| !fixture.dir.path().join("authority.pem").exists()).await;
-    let authority = fixture.server().cluster().snapshot().authority.clone().unwrap();
+    let authority = fixture.server().cluster().snapshot().credentials.authority.clone().unwrap();
     let ca =
         enroll_client::open_authority(&[fixture.key.secret(purpose::AUTHORITY)], &authority.sealed).unwrap();
     fixture.server.take().expect("the server is running").stop().await;
@@ -333,7 +334,7 @@ async fn key_rotation_does_not_interrupt_members() {
     fixture.server().rekey(&[new.clone(), old.clone()]);
     fixture
         .until("the CA is sealed with the new key", |server| {
-            let authority = server.cluster().snapshot().authority.clone().unwrap();
+            let authority = server.cluster().snapshot().credentials.authority.clone().unwrap();
             enroll_client::open_authority(&[new.secret(purpose::AUTHORITY)], &authority.sealed).is_ok()
         })
         .await;
@@ -372,7 +373,7 @@ async fn lying_agent_affects_only_its_own_node() {
     cluster.propose(put).await.unwrap();
     fixture.until("the job is placed", |_| cluster.snapshot().allocs.iter().next().is_some()).await;
     let (id, epoch) =
-        (cluster.snapshot().allocs.iter().next().unwrap().0, cluster.snapshot().cluster_epoch.unwrap());
+        (cluster.snapshot().allocs.iter().next().unwrap().0, cluster.snapshot().epochs.current.unwrap());
 
     let mut identity = node(2);
     identity.attributes.extend(["name", "node.name"].map(|key| (key.to_owned(), "n1".to_owned())));

@@ -339,7 +339,7 @@ async fn restarted_server_keeps_state_and_places_nothing_twice() {
         .expect("the scheduler runs");
     let state = fixture.state();
     assert_eq!(state.allocs.len(), 4, "three as before and one of the other job");
-    assert_eq!(state.cluster_epoch, before.cluster_epoch);
+    assert_eq!(state.epochs.current, before.epochs.current);
     fixture.server.stop().await;
 }
 

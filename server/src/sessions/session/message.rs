@@ -19,7 +19,7 @@ const SESSION_MESSAGE_BYTES: usize = 1 << 20;
 
 pub fn position(state: &State) -> v1::Position {
     v1::Position {
-        cluster_epoch: state.cluster_epoch.map_or(0, |id| id.0),
+        cluster_epoch: state.epochs.current.map_or(0, |id| id.0),
         leader_epoch: state.leader_epoch.map_or(0, |record| record.epoch.0),
         revision: state.revision.0,
     }
@@ -34,7 +34,7 @@ pub(super) fn registered(
     node: NodeId,
     earlier: &[Arc<NodeIdentity>],
 ) -> Kind {
-    let previous = agent_epoch.filter(|known| state.descends_from(*known)).or(state.previous_cluster_epoch);
+    let previous = agent_epoch.filter(|known| state.descends_from(*known)).or(state.epochs.previous);
     let executors = earlier.iter().filter_map(|it| it.attributes.get(NodeIdentity::EXECUTOR));
     Kind::Registered(v1::Registered {
         position: Some(position(state)),

@@ -101,7 +101,7 @@ pub(super) async fn open(
         generation,
         leader_epoch,
         entry,
-        desired: DesiredSet::new(node, state.cluster_epoch, reported),
+        desired: DesiredSet::new(node, state.epochs.current, reported),
         inbox: Inbox::new(hub.cluster().clone(), node, generation),
         base: state.revision,
         catalog: Default::default(),
@@ -136,10 +136,10 @@ fn check_identity(claimed: &NodeIdentity, certified: &Member) -> Result<(), Erro
 /// these servers and keep registering. An agent that has never joined a cluster is accepted.
 fn check_cluster(state: &State, agent_epoch: Option<ClusterEpoch>) -> Result<(), Error> {
     let Some(theirs) = agent_epoch else { return Ok(()) };
-    if state.cluster_epoch == Some(theirs) || state.descends_from(theirs) {
+    if state.epochs.current == Some(theirs) || state.descends_from(theirs) {
         return Ok(());
     }
-    let ours = state.cluster_epoch.unwrap_or(ClusterEpoch(0));
+    let ours = state.epochs.current.unwrap_or(ClusterEpoch(0));
     let message = format!("this agent belongs to cluster {theirs}, these servers are cluster {ours}");
     let hint = "if a snapshot is about to be restored onto these servers, leave the agent running: it reconnects \
                 after the restore. Otherwise, point it at its own cluster's servers. Only if that cluster will never be \

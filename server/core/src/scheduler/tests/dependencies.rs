@@ -279,7 +279,7 @@ fn dry_run_reports_groups_that_would_wait() {
 #[test]
 fn dependents_index_tracks_job_changes_and_survives_snapshots() {
     let mut world = World::new(1);
-    let dependents = |state: &State| state.dependents.of(&key("db")).cloned().collect::<Vec<_>>();
+    let dependents = |state: &State| state.job_indexes.dependents.of(&key("db")).cloned().collect::<Vec<_>>();
     world.put(with_dependency(job("web", 1), dependency_on(Some("db"), None, Condition::Healthy)));
     world.put(with_dependency(job("api", 1), dependency_on(Some("db"), Some("db"), Condition::Healthy)));
     assert_eq!(dependents(&world.state), [key("api"), key("web")]);

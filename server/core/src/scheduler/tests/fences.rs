@@ -278,7 +278,7 @@ fn allocation_of_another_boot_or_executor_stays_lost_until_its_fence_expires() {
     {
         let mut world = running(1, fenced("web", 1));
         let (id, node, epoch) =
-            (world.live("web")[0], world.node(0), world.state.cluster_epoch.expect("set"));
+            (world.live("web")[0], world.node(0), world.state.epochs.current.expect("set"));
         let register = |world: &mut World| {
             let report = |state| (epoch, AllocStatus::new(id, 1, state, Vec::new()), Default::default());
             let reported = state.map(report).into_iter().collect();
@@ -310,7 +310,7 @@ fn allocation_of_another_boot_or_executor_stays_lost_until_its_fence_expires() {
 #[test]
 fn reboot_that_outlasts_the_fence_adds_no_wait() {
     let mut world = running(1, fenced("web", 1));
-    let (id, epoch) = (world.live("web")[0], world.state.cluster_epoch.expect("set"));
+    let (id, epoch) = (world.live("web")[0], world.state.epochs.current.expect("set"));
     world.lose(world.node(0));
     world.advance(11_200);
     let identity = NodeIdentity { boot_id: "next".into(), ..node_identity(0) };

@@ -15,8 +15,8 @@ impl State {
             return None;
         }
         let nodes = self.nodes.iter().map(|(id, node)| (id.0, node.identity.name.as_str()));
-        let enrolled = self.enrolled_agents.iter().map(|(id, agent)| (id.0, agent.name.as_str()));
-        let enrolled = enrolled.filter(|(id, _)| !self.revoked.contains_key(id));
+        let enrolled = self.credentials.enrolled_agents.iter().map(|(id, agent)| (id.0, agent.name.as_str()));
+        let enrolled = enrolled.filter(|(id, _)| !self.credentials.revoked.contains_key(id));
         let mut others = nodes.chain(enrolled).chain(servers.iter().copied()).filter(|other| other.0 != id);
         let (other_id, other_name) =
             others.find(|other| spells_id(name, other.0) || spells_id(other.1, id))?;

@@ -1,6 +1,7 @@
 //! Who may use the cluster, and the secrets that it keeps.
 
 pub(super) mod apply;
+pub(super) mod credentials;
 pub(super) mod enrollment;
 pub mod logins;
 mod member_names;

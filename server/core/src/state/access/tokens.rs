@@ -48,7 +48,7 @@ impl ApiToken {
 
 impl State {
     pub(in crate::state) fn is_admin(&self, actor: &str) -> bool {
-        let mut specs = self.tokens.values().map(|token| &token.spec);
+        let mut specs = self.credentials.tokens.values().map(|token| &token.spec);
         actor == ADMIN_TOKEN || specs.any(|spec| spec.name == actor && spec.role == Role::Admin)
     }
 }

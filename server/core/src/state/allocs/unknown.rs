@@ -93,7 +93,7 @@ impl State {
     /// Returns whether a node has not registered since the last restore. Its allocations are then those of the backup.
     #[must_use]
     pub fn awaits_report(&self, node: &NodeRecord) -> bool {
-        self.restored.is_some_and(|restored| node.registered <= restored.revision)
+        self.epochs.restored.is_some_and(|restored| node.registered <= restored.revision)
     }
 
     /// Returns the unknown allocations of a job that may still be running at `now`.
@@ -148,7 +148,7 @@ impl State {
         if let Some(rival) = self.unknown_rivals(record, group, node, now).next() {
             return Some(SlotHold { until: rival.fenced_until(), message: rival.describe(&record.key) });
         }
-        let restored = self.restored.filter(|_| record.is_exclusive(group))?;
+        let restored = self.epochs.restored.filter(|_| record.is_exclusive(group))?;
         let spec = record.spec(group)?;
         let is_relevant = |other: &NodeId| !spec.kind.is_per_node() || node == Some(*other);
         let silent = self.nodes.iter().filter(|(id, node)| is_relevant(id) && self.awaits_report(node));

@@ -37,7 +37,7 @@ impl State {
 
     /// Applies an internal command at the state time `now`, for predictions on a copy of the state.
     pub fn apply_at(&mut self, now: Timestamp, kind: Kind) -> Applied {
-        self.apply(Command::internal(now.shifted(self.clock_offset_ms.saturating_neg()), kind))
+        self.apply(Command::internal(now.shifted(self.clock.offset_ms.saturating_neg()), kind))
     }
 
     /// Decodes a log entry and applies it like [`State::apply`].
@@ -52,7 +52,7 @@ impl State {
     fn apply_hashed(&mut self, command: Command, hash: u64) -> Applied {
         let mut changes = Changes::default();
         self.revision = self.revision.next();
-        self.now = self.now.max(command.now.shifted(self.clock_offset_ms));
+        self.now = self.now.max(command.now.shifted(self.clock.offset_ms));
         self.dedup.expire(self.now, DEDUP_MIN_ENTRIES);
         self.staging.take_if(|staging| staging.is_abandoned(self.now));
         if let Some(outcome) = self.dedup.lookup(command.request, hash) {
@@ -169,11 +169,11 @@ impl State {
     /// Marks the dependents of the changed jobs as dirty. This is not transitive, because a dependency
     /// condition reads only one job.
     fn mark_dependents(&self, changes: &mut Changes) {
-        if self.dependents.is_empty() {
+        if self.job_indexes.dependents.is_empty() {
             return;
         }
         let waiting: Vec<JobKey> =
-            changes.jobs.iter().flat_map(|job| self.dependents.of(job)).cloned().collect();
+            changes.jobs.iter().flat_map(|job| self.job_indexes.dependents.of(job)).cloned().collect();
         // Skip jobs that no longer exist.
         changes.jobs.extend(waiting.into_iter().filter(|job| self.jobs.get(job).is_some()));
     }

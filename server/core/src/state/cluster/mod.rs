@@ -2,6 +2,8 @@
 
 pub(super) mod apply;
 pub mod backup;
+pub(super) mod clock;
+pub(super) mod epochs;
 pub(super) mod settings;
 pub(super) mod staging;
 pub(super) mod version;

@@ -51,9 +51,9 @@ pub(super) fn read_snapshot_up_to(from: &mut dyn Read, supported: u32) -> Result
 fn index_job(state: &mut State, key: &JobKey) -> Result<(), &'static str> {
     let record = state.jobs.get(key).filter(|job| !job.versions.is_empty()).ok_or("a job has no version")?;
     state.job_uids.get(key).ok_or("a job has no valid UID")?;
-    state.dependents.replace(None, Some(&record.current().job));
+    state.job_indexes.dependents.replace(None, Some(&record.current().job));
     if let Some(due) = record.runs.cursor.and_then(|cursor| cursor.due()) {
-        state.due_schedules.insert((due, key.clone()));
+        state.job_indexes.due_schedules.insert((due, key.clone()));
     }
     state.sync_job_indexes(key);
     Ok(())

@@ -5,6 +5,7 @@ pub(super) mod colocation;
 pub(super) mod dependents;
 pub(super) mod group_state;
 pub mod images;
+pub(super) mod indexes;
 pub(super) mod node_slots;
 pub mod passwords;
 pub(super) mod rebalance;

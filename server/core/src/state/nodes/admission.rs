@@ -155,9 +155,9 @@ impl State {
     /// stop an allocation that they have no record of. `epoch` is the cluster epoch in which it was placed.
     #[must_use]
     pub fn has_removed(&self, epoch: ClusterEpoch, id: AllocId) -> bool {
-        let is_before_backup = self.previous_cluster_epoch == Some(epoch)
-            && self.restored.is_some_and(|restored| id.0 < restored.next_id);
-        let is_ours = self.cluster_epoch == Some(epoch) && id.0 < self.next_id;
+        let is_before_backup = self.epochs.previous == Some(epoch)
+            && self.epochs.restored.is_some_and(|restored| id.0 < restored.next_id);
+        let is_ours = self.epochs.current == Some(epoch) && id.0 < self.next_id;
         (is_ours || is_before_backup) && self.allocs.get(id).is_none()
     }
 }

@@ -317,8 +317,12 @@ impl State {
         let own =
             live(record).filter(|(alloc, spec)| transfer.covers(record, &alloc.group, spec, alloc.index));
 
-        let others =
-            self.dependents.of(&record.key).filter_map(|key| self.jobs.get(key)).flat_map(|job| live(job));
+        let others = self
+            .job_indexes
+            .dependents
+            .of(&record.key)
+            .filter_map(|key| self.jobs.get(key))
+            .flat_map(|job| live(job));
         let borrows = |(_, spec): &(&Alloc, &Group)| {
             self.borrowed_volumes(&record.key.namespace, spec).flatten().any(|(name, owner, found)| {
                 let may_stay = transfer.phase == Phase::Exporting && spec.volumes[name].read_only;

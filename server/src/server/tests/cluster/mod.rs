@@ -217,7 +217,7 @@ async fn three_servers_form_a_cluster_and_each_serves_requests() {
     assert!(members.items.iter().all(|server| server.voter && server.version.is_some()), "{members:?}");
     assert_eq!(members.items.iter().filter(|server| server.leader).count(), 1);
     let clusters: BTreeSet<_> =
-        cluster.running().map(|(_, server)| server.cluster().snapshot().cluster_epoch).collect();
+        cluster.running().map(|(_, server)| server.cluster().snapshot().epochs.current).collect();
     assert_eq!(clusters.len(), 1);
 }
 
@@ -382,7 +382,7 @@ async fn a_new_key_takes_over_when_every_server_has_it() {
         .await;
     let new = ClusterKey::generate().unwrap();
     let deadline = Instant::now() + TIMEOUT;
-    while !cluster.running().all(|(_, server)| server.cluster().snapshot().authority.is_some()) {
+    while !cluster.running().all(|(_, server)| server.cluster().snapshot().credentials.authority.is_some()) {
         assert!(Instant::now() < deadline, "there is a CA, sealed with the only key");
         sleep(Duration::from_millis(20)).await;
     }
@@ -432,7 +432,7 @@ async fn servers_enroll_once_and_keep_their_certificates() {
     let deadline = Instant::now() + TIMEOUT;
     let settled = |cluster: &TestCluster| {
         cluster.running().all(|(number, server)| {
-            let in_state = server.cluster().snapshot().authority.is_some();
+            let in_state = server.cluster().snapshot().credentials.authority.is_some();
             in_state && !cluster.dirs[number].path().join("authority.pem").exists()
         })
     };

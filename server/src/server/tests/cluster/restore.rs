@@ -79,7 +79,7 @@ async fn backup_restores_into_a_new_cluster() {
     }
     for (_, server) in new.running() {
         let state = server.cluster().snapshot();
-        assert_eq!(state.previous_cluster_epoch, Some(saved.meta.cluster_epoch));
+        assert_eq!(state.epochs.previous, Some(saved.meta.cluster_epoch));
         assert!(state.staging.is_none() && state.next_id > saved.state.next_id);
     }
 }

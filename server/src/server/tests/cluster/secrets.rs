@@ -13,7 +13,7 @@ async fn secret_survives_a_retry_and_a_key_rotation() {
         .until_members(0, "all servers are voters", |list| list.items.iter().all(|server| server.voter))
         .await;
     let deadline = Instant::now() + TIMEOUT;
-    while cluster.running().any(|(_, server)| server.cluster().snapshot().authority.is_none()) {
+    while cluster.running().any(|(_, server)| server.cluster().snapshot().credentials.authority.is_none()) {
         assert!(Instant::now() < deadline, "the CA is stored");
         sleep(Duration::from_millis(20)).await;
     }

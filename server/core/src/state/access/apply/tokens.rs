@@ -22,7 +22,7 @@ impl State {
         actor: String,
     ) -> ApplyResult {
         let conflict = |message: String, hint| Err(Rejection::conflict(message).hint(hint));
-        match self.tokens.get(&hash) {
+        match self.credentials.tokens.get(&hash) {
             Some(known) if known.spec == spec && !known.has_expired(self.now) => {
                 return Ok(self.written(false));
             }
@@ -37,13 +37,15 @@ impl State {
                 let hint = "choose another name, or give it a new secret with `minijob token rotate`";
                 return conflict(format!("token `{}` already exists", spec.name), hint);
             }
-            None if self.tokens.len() >= MAX_TOKENS => self.find_token(|known| known.has_expired(self.now)),
+            None if self.credentials.tokens.len() >= MAX_TOKENS => {
+                self.find_token(|known| known.has_expired(self.now))
+            }
             same_name => same_name,
         };
         if let Some(old) = replaced {
-            retain(&mut self.tokens, |_, known| known.spec.name != old.spec.name);
+            retain(&mut self.credentials.tokens, |_, known| known.spec.name != old.spec.name);
         }
-        if self.tokens.len() >= MAX_TOKENS {
+        if self.credentials.tokens.len() >= MAX_TOKENS {
             return Err(too_many_tokens());
         }
         Ok(self.insert_token(hash, spec, actor))
@@ -57,11 +59,11 @@ impl State {
         grace: Duration,
         actor: String,
     ) -> ApplyResult {
-        if self.tokens.get(&hash).is_some_and(|known| known.is_replaced) {
+        if self.credentials.tokens.get(&hash).is_some_and(|known| known.is_replaced) {
             let rejection = Rejection::conflict("this secret has already been replaced");
             return Err(rejection.hint("generate a new secret"));
         }
-        if self.tokens.contains_key(&hash) {
+        if self.credentials.tokens.contains_key(&hash) {
             return self.create_token(hash, spec, actor);
         }
         // The name may have been given to a token with other permissions since the handler read it.
@@ -71,14 +73,16 @@ impl State {
             return Err(token_not_found(&spec.name));
         }
         let now = self.now;
-        retain(&mut self.tokens, |_, known| !known.is_replaced || !known.has_expired(now));
-        if self.tokens.len() >= MAX_TOKENS {
+        retain(&mut self.credentials.tokens, |_, known| !known.is_replaced || !known.has_expired(now));
+        if self.credentials.tokens.len() >= MAX_TOKENS {
             return Err(too_many_tokens());
         }
-        for (old_hash, mut token) in self.tokens.clone().into_iter().filter(|(_, it)| is_same(&it.spec)) {
+        for (old_hash, mut token) in
+            self.credentials.tokens.clone().into_iter().filter(|(_, it)| is_same(&it.spec))
+        {
             let (ttl, old) = (now.since(token.created_at) + grace, Arc::make_mut(&mut token));
             (old.is_replaced, old.spec.ttl) = (true, Some(old.spec.ttl.map_or(ttl, |own| own.min(ttl))));
-            self.tokens.insert(old_hash, token);
+            self.credentials.tokens.insert(old_hash, token);
         }
         Ok(self.insert_token(hash, spec, actor))
     }
@@ -87,13 +91,13 @@ impl State {
         if self.find_token(|known| known.spec.name == name).is_none() {
             return Err(token_not_found(name));
         }
-        retain(&mut self.tokens, |_, known| known.spec.name != name);
+        retain(&mut self.credentials.tokens, |_, known| known.spec.name != name);
         Ok(self.written(true))
     }
 
     pub(in crate::state) fn log_out(&mut self, hash: TokenHash, session: u64) -> Outcome {
-        retain(&mut self.logouts, |_, ended| ended.last() > Some(&self.now.0));
-        let ended = self.logouts.entry(hash).or_default();
+        retain(&mut self.credentials.logouts, |_, ended| ended.last() > Some(&self.now.0));
+        let ended = self.credentials.logouts.entry(hash).or_default();
         let is_new = ended.insert(session);
         if ended.len() > MAX_LOGOUTS {
             ended.pop_first();
@@ -104,20 +108,21 @@ impl State {
     /// See [`Self::logouts`].
     #[must_use]
     pub fn is_logged_out(&self, hash: &TokenHash, session: u64) -> bool {
-        self.logouts.get(hash).is_some_and(|ended| {
+        self.credentials.logouts.get(hash).is_some_and(|ended| {
             ended.contains(&session) || (ended.len() == MAX_LOGOUTS && Some(&session) < ended.first())
         })
     }
 
     fn insert_token(&mut self, hash: TokenHash, spec: TokenSpec, created_by: String) -> Outcome {
-        self.tokens
+        self.credentials
+            .tokens
             .insert(hash, Arc::new(ApiToken { spec, created_by, created_at: self.now, is_replaced: false }));
         self.written(true)
     }
 
     /// Finds the current secret of a token.
     fn find_token(&self, matches: impl Fn(&ApiToken) -> bool) -> Option<Arc<ApiToken>> {
-        self.tokens.values().find(|token| !token.is_replaced && matches(token)).cloned()
+        self.credentials.tokens.values().find(|token| !token.is_replaced && matches(token)).cloned()
     }
 }
 
@@ -172,7 +177,7 @@ mod tests {
         };
         let days_left = |world: &World| {
             world.check();
-            let ends = world.state.tokens.values().filter_map(|token| token.expires_at());
+            let ends = world.state.credentials.tokens.values().filter_map(|token| token.expires_at());
             let mut days: Vec<u64> =
                 ends.map(|at| at.since(world.state.now).as_secs() / DAY.as_secs()).collect();
             days.sort_unstable();
@@ -189,7 +194,7 @@ mod tests {
         assert!(rotate(&mut world, "a", 4, DAY));
         assert_eq!(days_left(&world), [1, 30]);
         world.apply(Kind::RevokeToken { name: "a".into() });
-        assert!(world.state.tokens.is_empty());
+        assert!(world.state.credentials.tokens.is_empty());
     }
 
     #[test]
@@ -199,7 +204,7 @@ mod tests {
         let (start, year) = (world.state.now, 365 * 24 * 3600 * 1000);
         for (to, remaining) in [(year, Duration::ZERO), (0, DAY), (-year, DAY), (0, DAY)] {
             world.state.move_time_to(start.shifted(to));
-            let expires_at = world.state.tokens.values().find_map(|token| token.expires_at());
+            let expires_at = world.state.credentials.tokens.values().find_map(|token| token.expires_at());
             assert_eq!(expires_at.map(|at| at.since(world.state.now)), Some(remaining), "{to}");
         }
     }

@@ -23,7 +23,7 @@ const MAX_JOIN_TOKENS: usize = 1000;
 /// Number of enrolled agents that are kept in addition to the registered nodes.
 const MAX_UNREGISTERED: usize = 10_000;
 
-/// A join token. Its key in [`State::join_tokens`] is its ID.
+/// A join token. Its key in [`crate::state::Credentials::join_tokens`] is its ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTokenRecord {
     pub hash: TokenHash,
@@ -111,7 +111,7 @@ impl State {
     pub fn reject_certification(&self, request: &Certification, now: Timestamp) -> Option<Rejection> {
         let Certification { node, name, key, credential } = request;
         let refuse = |message: &str, hint: &str| Some(Rejection::forbidden(message).hint(hint));
-        let (enrolled, registered) = (self.enrolled_agents.get(node), self.nodes.get(node));
+        let (enrolled, registered) = (self.credentials.enrolled_agents.get(node), self.nodes.get(node));
         let has_key = enrolled.is_some_and(|enrolled| enrolled.accepts(key));
         let ended = self.reject_ended_enrollment(*node, name);
         let purged = enrolled.and_then(|it| it.purged);
@@ -129,7 +129,8 @@ impl State {
             AgentCredential::Certificate { .. } => return self.reject_replaced_key(*node, key),
         };
         let create = "create another with `minijob join-token create`";
-        let Some(token) = self.join_tokens.get(id).filter(|it| it.hash == *hash && it.expires_at > now)
+        let Some(token) =
+            self.credentials.join_tokens.get(id).filter(|it| it.hash == *hash && it.expires_at > now)
         else {
             return refuse(&format!("the join token is unknown, revoked or expired (ID {id})"), create);
         };
@@ -166,9 +167,11 @@ impl State {
     /// rejects an agent without a record, because that record may have been dropped.
     #[must_use]
     pub fn reject_ended_enrollment(&self, node: NodeId, name: &str) -> Option<Rejection> {
-        let cause = match self.enrolled_agents.get(&node) {
+        let cause = match self.credentials.enrolled_agents.get(&node) {
             Some(enrolled) => enrolled.purged.map(|_| "it was purged or replaced".to_owned())?,
-            None if self.enrolled_agents.len() < MAX_UNREGISTERED || self.nodes.get(&node).is_some() => {
+            None if self.credentials.enrolled_agents.len() < MAX_UNREGISTERED
+                || self.nodes.get(&node).is_some() =>
+            {
                 return None;
             }
             None => format!("the servers keep only {MAX_UNREGISTERED} agents that are not registered"),
@@ -181,9 +184,11 @@ impl State {
 
     /// Ends the enrollment of a node that is being removed. Agents of a cluster without a CA do not enroll.
     pub(in crate::state) fn end_enrollment(&mut self, node: NodeId) {
-        let Some(record) = self.nodes.get(&node).filter(|_| self.authority.is_some()) else { return };
+        let Some(record) = self.nodes.get(&node).filter(|_| self.credentials.authority.is_some()) else {
+            return;
+        };
         let unrecorded = || EnrolledAgent { name: record.identity.name.clone(), ..EnrolledAgent::default() };
-        let enrolled = self.enrolled_agents.entry(node).or_insert_with(unrecorded);
+        let enrolled = self.credentials.enrolled_agents.entry(node).or_insert_with(unrecorded);
         (enrolled.purged, enrolled.token) = (Some(self.revision), None);
     }
 
@@ -191,7 +196,7 @@ impl State {
     /// record, which has enrolled after the backup that was restored.
     #[must_use]
     pub fn reject_replaced_key(&self, node: NodeId, key: &[u8; 32]) -> Option<Rejection> {
-        let name = &self.enrolled_agents.get(&node).filter(|it| !it.accepts(key))?.name;
+        let name = &self.credentials.enrolled_agents.get(&node).filter(|it| !it.accepts(key))?.name;
         let message = format!(
             "the servers have another key for node {name}: it has enrolled again, or an older snapshot was restored"
         );
@@ -205,8 +210,10 @@ impl State {
     /// Rejects a registration that would replace another node without a token for that name. The name may have
     /// been free when the certificate was issued.
     pub(in crate::state) fn reject_name_takeover(&self, identity: &NodeIdentity) -> Option<Rejection> {
-        let enrolled = self.enrolled_agents.get(&identity.id);
-        if self.authority.is_none() || enrolled.is_some_and(|it| it.may_replace && it.name == identity.name) {
+        let enrolled = self.credentials.enrolled_agents.get(&identity.id);
+        if self.credentials.authority.is_none()
+            || enrolled.is_some_and(|it| it.may_replace && it.name == identity.name)
+        {
             return None;
         }
         let rejection = self.reject_taken_name(identity.id, &identity.name)?;
@@ -216,7 +223,7 @@ impl State {
 
     /// Ends the permission to replace a node, so that a machine that was replaced cannot take its name back.
     pub(in crate::state) fn end_name_takeover(&mut self, node: NodeId) {
-        if let Some(enrolled) = self.enrolled_agents.get_mut(&node) {
+        if let Some(enrolled) = self.credentials.enrolled_agents.get_mut(&node) {
             enrolled.may_replace = false;
         }
     }
@@ -231,7 +238,7 @@ impl State {
     }
 
     fn is_repeated(&self, request: &Certification, token: &String) -> bool {
-        let enrolled = self.enrolled_agents.get(&request.node);
+        let enrolled = self.credentials.enrolled_agents.get(&request.node);
         enrolled.is_some_and(|it| {
             (it.key, &it.name, it.token.as_ref()) == (Some(request.key), &request.name, Some(token))
         })
@@ -243,7 +250,7 @@ impl State {
         actor: &str,
     ) -> ApplyResult {
         let hint = "run `minijob join-token list` to see the tokens";
-        let mut tokens = self.join_tokens.clone();
+        let mut tokens = self.credentials.join_tokens.clone();
         retain(&mut tokens, |_, token| token.expires_at > self.now);
         match change {
             EnrollmentChange::Certify(request) => return self.certify(request),
@@ -269,7 +276,7 @@ impl State {
                 tokens.remove(&id).ok_or_else(|| Rejection::not_found(message).hint(hint))?;
             }
         }
-        self.join_tokens = tokens;
+        self.credentials.join_tokens = tokens;
         Ok(self.written(true))
     }
 
@@ -277,25 +284,29 @@ impl State {
         fail_on(self.reject_certification(&request, self.now))?;
         let (name, key, issued) = (request.name.clone(), Some(request.key), self.revision);
         let new = EnrolledAgent { name, key, issued, ..EnrolledAgent::default() };
-        let enrolled = match (&request.credential, self.enrolled_agents.get(&request.node).cloned()) {
-            (AgentCredential::JoinToken { id, .. }, Some(known)) if self.is_repeated(&request, id) => known,
-            (AgentCredential::JoinToken { id, .. }, _) => {
-                let may_replace = self.join_tokens.get_mut(id).is_some_and(|token| {
-                    token.used = token.used.saturating_add(1);
-                    token.node.is_some()
-                });
-                EnrolledAgent { token: Some(id.clone()), may_replace, ..new }
-            }
-            (AgentCredential::ServerToken, _) => EnrolledAgent { may_replace: true, ..new },
-            (AgentCredential::Certificate { expiry, .. }, known) => {
-                EnrolledAgent { token: None, issued, renewed: *expiry, ..known.unwrap_or(new) }
-            }
-        };
-        self.enrolled_agents.insert(request.node, enrolled);
-        if self.enrolled_agents.len() > self.nodes.len() + MAX_UNREGISTERED {
-            let unregistered = self.enrolled_agents.iter().filter(|(id, _)| self.nodes.get(id).is_none());
+        let enrolled =
+            match (&request.credential, self.credentials.enrolled_agents.get(&request.node).cloned()) {
+                (AgentCredential::JoinToken { id, .. }, Some(known)) if self.is_repeated(&request, id) => {
+                    known
+                }
+                (AgentCredential::JoinToken { id, .. }, _) => {
+                    let may_replace = self.credentials.join_tokens.get_mut(id).is_some_and(|token| {
+                        token.used = token.used.saturating_add(1);
+                        token.node.is_some()
+                    });
+                    EnrolledAgent { token: Some(id.clone()), may_replace, ..new }
+                }
+                (AgentCredential::ServerToken, _) => EnrolledAgent { may_replace: true, ..new },
+                (AgentCredential::Certificate { expiry, .. }, known) => {
+                    EnrolledAgent { token: None, issued, renewed: *expiry, ..known.unwrap_or(new) }
+                }
+            };
+        self.credentials.enrolled_agents.insert(request.node, enrolled);
+        if self.credentials.enrolled_agents.len() > self.nodes.len() + MAX_UNREGISTERED {
+            let unregistered =
+                self.credentials.enrolled_agents.iter().filter(|(id, _)| self.nodes.get(id).is_none());
             if let Some((_, oldest)) = unregistered.map(|(id, it)| (it.issued, *id)).min() {
-                self.enrolled_agents.remove(&oldest);
+                self.credentials.enrolled_agents.remove(&oldest);
             }
         }
         Ok(self.written(true))

@@ -172,7 +172,11 @@ fn dropping_a_record_ends_the_enrollment() {
     assert_eq!(certify(&mut world, "any", 1, "n1", 1), "ok");
     let later =
         EnrolledAgent { name: "other".into(), issued: world.state.revision.next(), ..Default::default() };
-    world.state.enrolled_agents.extend((2..=MAX_UNREGISTERED as u64).map(|id| (NodeId(id), later.clone())));
+    world
+        .state
+        .credentials
+        .enrolled_agents
+        .extend((2..=MAX_UNREGISTERED as u64).map(|id| (NodeId(id), later.clone())));
     assert_eq!(certify(&mut world, "any", u64::MAX, "last", 2), "ok");
     assert!(certify(&mut world, "valid", 1, "n1", 1).contains("has ended"));
     assert!(register(&mut world, 1).contains("has ended"));

@@ -36,7 +36,7 @@ impl State {
         if !(record.stopped && record.purge && record.live.iter().all(gone)) {
             return;
         }
-        self.dependents.replace(Some(&record.current().job), None);
+        self.job_indexes.dependents.replace(Some(&record.current().job), None);
         let lost: BTreeSet<String> =
             self.live_allocs(record).map(|alloc| self.node_name(alloc.node)).collect();
         let all: Vec<AllocId> = record.terminal.iter().chain(&record.live).copied().collect();

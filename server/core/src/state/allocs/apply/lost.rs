@@ -149,7 +149,7 @@ impl State {
         reported: &[&AllocStatus],
         changes: &mut Changes,
     ) {
-        for key in self.colocated_jobs.clone() {
+        for key in self.job_indexes.colocated.clone() {
             let Some(record) = self.jobs.get(&key).filter(|it| self.works_only_on(it, node, reported)) else {
                 continue;
             };

@@ -338,7 +338,7 @@ impl State {
         self.store_wait(wait, changes);
         let Some(record) = self.jobs.get(&job).filter(|_| unplaced(self) != before) else { return };
         let has_inner_order = record.current().job.groups.values().any(|group| !group.depends_on.is_empty());
-        if has_inner_order || self.dependents.of(&job).next().is_some() {
+        if has_inner_order || self.job_indexes.dependents.of(&job).next().is_some() {
             changes.jobs.insert(job);
         }
     }

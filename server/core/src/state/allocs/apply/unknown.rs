@@ -95,7 +95,7 @@ impl State {
     /// pending or on hold, or a node may have rebooted with them. Must be called after each registration, before its
     /// agent receives assignments.
     pub(in crate::state) fn stop_held_starts(&mut self, node: NodeId, changes: &mut Changes) {
-        if self.restored.is_none() && self.nodes.with_orphans().next().is_none() {
+        if self.epochs.restored.is_none() && self.nodes.with_orphans().next().is_none() {
             return;
         }
         let here = self.nodes.get(&node).into_iter().flat_map(|record| &record.allocs);

@@ -34,7 +34,7 @@ fn ca_can_be_resealed_but_not_replaced() {
     let now = world.state.now;
     let rejected = world.state.apply(crate::state::Command::internal(now, authority(3, "another"))).outcome;
     assert!(matches!(rejected, Outcome::Rejected(rejection) if rejection.kind == ErrorKind::Conflict));
-    assert_eq!(world.state.authority.as_ref().expect("kept").sealed, [2]);
+    assert_eq!(world.state.credentials.authority.as_ref().expect("kept").sealed, [2]);
 }
 
 #[test]
@@ -47,14 +47,14 @@ fn revocation_is_kept_until_its_room_is_needed() {
     assert!(changes(&mut world, revoke(2, now + 10_000)));
     world.advance(100);
     assert!(changes(&mut world, revoke(3, now + 10_000)));
-    assert_eq!(world.state.revoked.keys().copied().collect::<Vec<_>>(), [1, 2, 3]);
+    assert_eq!(world.state.credentials.revoked.keys().copied().collect::<Vec<_>>(), [1, 2, 3]);
     assert!(changes(&mut world, Kind::RevokeMember { id: 2, revoked: None }));
     assert!(!changes(&mut world, Kind::RevokeMember { id: 2, revoked: None }));
-    assert_eq!(world.state.revoked.keys().copied().collect::<Vec<_>>(), [1, 3]);
+    assert_eq!(world.state.credentials.revoked.keys().copied().collect::<Vec<_>>(), [1, 3]);
     for id in 4..MAX_REVOKED_MEMBERS as u64 + 3 {
         assert!(changes(&mut world, revoke(id, u64::MAX)));
     }
-    assert_eq!(world.state.revoked.keys().take(2).copied().collect::<Vec<_>>(), [3, 4]);
+    assert_eq!(world.state.credentials.revoked.keys().take(2).copied().collect::<Vec<_>>(), [3, 4]);
 }
 
 #[test]
@@ -63,12 +63,12 @@ fn revocation_beyond_the_limit_is_rejected() {
     for id in 0..MAX_REVOKED_MEMBERS as u64 {
         assert!(changes(&mut world, revoke(id, u64::MAX)));
     }
-    let before = world.state.revoked.clone();
+    let before = world.state.credentials.revoked.clone();
     let now = world.state.now;
     let rejected =
         world.state.apply(crate::state::Command::internal(now, revoke(u64::MAX, u64::MAX))).outcome;
     assert!(matches!(rejected, Outcome::Rejected(_)), "{rejected:?}");
-    assert_eq!(world.state.revoked, before);
+    assert_eq!(world.state.credentials.revoked, before);
     assert!(!changes(&mut world, revoke(7, u64::MAX)), "the member is already revoked");
 }
 
@@ -81,5 +81,5 @@ fn initial_token_never_replaces_an_existing_token() {
     assert!(changes(&mut world, token(3, false)));
     assert!(!changes(&mut world, token(3, false)), "the same again");
     assert!(!changes(&mut world, token(1, true)));
-    assert_eq!(world.state.operator_token, Some(OperatorToken { hash: [3; 32], initial: false }));
+    assert_eq!(world.state.credentials.operator_token, Some(OperatorToken { hash: [3; 32], initial: false }));
 }

@@ -29,7 +29,7 @@ fn bytes_of(state: &State) -> Vec<u8> {
 /// Returns an empty cluster with a different cluster epoch.
 pub(super) fn empty() -> World {
     let mut world = World::new(0);
-    world.state.cluster_epoch = Some(ClusterEpoch(77));
+    world.state.epochs.current = Some(ClusterEpoch(77));
     world
 }
 
@@ -87,7 +87,7 @@ fn restore_into_empty_cluster_starts_new_epoch() {
     new.check();
     let state = &new.state;
     assert_eq!(
-        (state.cluster_epoch, state.previous_cluster_epoch),
+        (state.epochs.current, state.epochs.previous),
         (Some(ClusterEpoch(9)), Some(CLUSTER_EPOCH)),
         "agents of the old cluster can recognize its successor"
     );
@@ -266,11 +266,11 @@ fn restore_is_deterministic_across_a_mid_upload_snapshot() {
             boot_nonce: 2,
             cluster_epoch: ClusterEpoch(3),
         });
-        assert_eq!(world.state.cluster_epoch, Some(ClusterEpoch(9)));
+        assert_eq!(world.state.epochs.current, Some(ClusterEpoch(9)));
     }
     assert!(bytes_of(&one.state) == bytes_of(&other.state));
     let again = read_snapshot(&mut bytes_of(&one.state).as_slice()).unwrap();
-    assert!(bytes_of(&again) == bytes_of(&one.state) && again.restored == one.state.restored);
+    assert!(bytes_of(&again) == bytes_of(&one.state) && again.epochs.restored == one.state.epochs.restored);
 }
 
 #[test]
@@ -347,14 +347,18 @@ fn recovery_keeps_allocations_and_skips_the_ids_of_the_lost_servers() {
     world.apply(Kind::Recover { cluster_epoch: ClusterEpoch(9), survivor: "s1".into() });
     assert_eq!(world.live("web"), allocs);
     assert_eq!(world.state.cluster_id(), Some(ClusterEpoch(9)));
-    assert!(world.state.descends_from(before.cluster_epoch.unwrap()));
+    assert!(world.state.descends_from(before.epochs.current.unwrap()));
     assert!(world.state.next_id > before.next_id + (1 << 31));
     assert!(world.state.revision.0 > before.revision.0 + (1 << 31));
     let later = world.state.now.plus(RESTORE_GRACE_PERIOD * 2);
     let kind =
         Kind::EstablishLeadership { server: ServerId(1), boot_nonce: 1, cluster_epoch: ClusterEpoch(0) };
     world.state.apply(Command::internal(later, kind));
-    assert_eq!(world.state.restored.map(|restored| restored.at), Some(later), "the grace period starts now");
+    assert_eq!(
+        world.state.epochs.restored.map(|restored| restored.at),
+        Some(later),
+        "the grace period starts now"
+    );
 }
 
 fn authority(trust: &str, sealed_with: u64) -> Kind {
@@ -383,8 +387,8 @@ fn only_new_servers_take_the_ca_and_the_tokens_of_a_backup() {
     for (mut world, ca, tokens) in [(old, "old", vec![2]), (new, "old", vec![1, 3]), (busy, "new", vec![3])] {
         stage(&mut world, 9, &file);
         assert!(is_written(&restore_as(&mut world, 9, &file, 9, true).outcome));
-        assert_eq!(world.state.authority.as_ref().unwrap().trust, ca);
-        assert_eq!(world.state.tokens.keys().map(|hash| hash[0]).collect::<Vec<_>>(), tokens);
+        assert_eq!(world.state.credentials.authority.as_ref().unwrap().trust, ca);
+        assert_eq!(world.state.credentials.tokens.keys().map(|hash| hash[0]).collect::<Vec<_>>(), tokens);
     }
 }
 
@@ -400,19 +404,19 @@ fn restore_with_another_key_keeps_cluster_id_ca_and_token() {
     world.apply(Kind::PutOperatorToken(token(2)));
     for epoch in [99, 100] {
         assert!(is_written(&restore(&mut world, &file, epoch).outcome));
-        assert_eq!(world.state.cluster_epoch, Some(ClusterEpoch(epoch)));
+        assert_eq!(world.state.epochs.current, Some(ClusterEpoch(epoch)));
         assert_eq!(
             world.state.cluster_id(),
             Some(ClusterEpoch(77)),
             "the id that Raft and joining servers use is unchanged"
         );
-        let actual = world.state.authority.as_ref().map(|authority| authority.trust.as_str());
+        let actual = world.state.credentials.authority.as_ref().map(|authority| authority.trust.as_str());
         assert_eq!(
             actual,
             Some("of these servers"),
             "the servers keep the CA that issued their certificates"
         );
-        assert_eq!(world.state.operator_token, Some(token(2)), "the operator is not locked out");
+        assert_eq!(world.state.credentials.operator_token, Some(token(2)), "the operator is not locked out");
     }
     let read = read_snapshot(&mut bytes_of(&world.state).as_slice()).unwrap();
     assert_eq!(read.cluster_id(), Some(ClusterEpoch(77)), "also after a restart");

@@ -14,8 +14,8 @@ use crate::state::dedup::CachedResult;
 use crate::state::history::events::EventDraft;
 use crate::state::table::for_each_value;
 use crate::state::{
-    Alerts, Alloc, Changes, DedupCache, Deployment, Drain, GroupState, JobRecord, MovedRecords, NodeRecord,
-    Outbox, Outcome, State, VersionRecord,
+    Alerts, Alloc, Changes, Clock, Credentials, DedupCache, Deployment, Drain, Epochs, GroupState, JobRecord,
+    MovedRecords, NodeRecord, Outbox, Outcome, State, VersionRecord,
 };
 
 /// A shorter forward step is usually a restart of the servers, and gets no event.
@@ -39,14 +39,14 @@ impl State {
     /// Returns the state time without the clock steps. Commands carry this time, and it never decreases.
     #[must_use]
     pub const fn steady_time(&self) -> Timestamp {
-        self.now.shifted(self.clock_offset_ms.saturating_neg())
+        self.now.shifted(self.clock.offset_ms.saturating_neg())
     }
 
     /// Returns the age of a recorded time, for retention. The age restarts after a long forward step, because
     /// that time may not have passed.
     #[must_use]
     pub fn age_of(&self, recorded: Timestamp, now: Timestamp) -> Duration {
-        now.since(recorded.max(self.clock_jumped_at))
+        now.since(recorded.max(self.clock.jumped_at))
     }
 
     pub(in crate::state) fn step_clock(&mut self, to: Timestamp, changes: &mut Changes) -> Outcome {
@@ -85,11 +85,11 @@ impl State {
             self.visit_event_times(&mut shift);
         }
         if by_ms.abs() >= LONG_STEP_MS {
-            self.moved_back = moved.filter(|_| by_ms < 0).unwrap_or_default();
+            self.clock.moved_back = moved.filter(|_| by_ms < 0).unwrap_or_default();
         }
-        (self.now, self.clock_offset_ms) = (to, self.clock_offset_ms.saturating_add(by_ms));
+        (self.now, self.clock.offset_ms) = (to, self.clock.offset_ms.saturating_add(by_ms));
         if by_ms >= LONG_STEP_MS {
-            self.clock_jumped_at = to;
+            self.clock.jumped_at = to;
         }
     }
 
@@ -97,7 +97,7 @@ impl State {
     /// step or is wrong after it, so a long one loses no information and is undone by the opposite step.
     fn records_to_move(&mut self, to: Timestamp, by_ms: i64) -> Option<MovedRecords> {
         if by_ms >= 0 {
-            let MovedRecords { after, by_ms: back_ms } = self.moved_back;
+            let MovedRecords { after, by_ms: back_ms } = self.clock.moved_back;
             let is_opposite = back_ms < 0 && by_ms.abs_diff(-back_ms) <= back_ms.unsigned_abs() / 10;
             return is_opposite.then_some(MovedRecords { after: after.min(to), by_ms: by_ms.min(-back_ms) });
         }
@@ -129,16 +129,16 @@ impl State {
     #[rustfmt::skip]
     fn visit_times(&mut self, visit: Visitor<'_>) {
         let Self {
-            restored, clock_jumped_at, reschedule_pause, jobs, nodes, allocs, stabilizing, alerts, dedup, staging,
-            secrets,
-            join_tokens, enrolled_agents: _,
-            cluster_epoch: _, previous_cluster_epoch: _, ancestor_epochs: _, stable_id: _, revision: _,
-            moved_back: _, next_id: _, now: _, clock_offset_ms: _, cluster_version: _, leader_epoch: _, last_plan_seq: _,
-            settings: _, authority: _, revoked: _, operator_token: _, system_jobs: _, dependents: _, events: _,
-            colocated_jobs: _, tokens, job_uids: _, addresses: _, audit: _, clock_steps: _, due_schedules: _,
-            routed_jobs: _, logouts: _, volumes: _, ingress,
+            reschedule_pause, jobs, nodes, allocs, stabilizing, alerts, dedup, staging, secrets, ingress,
+            epochs: Epochs { restored, current: _, previous: _, ancestors: _, stable_id: _ },
+            clock: Clock { jumped_at, offset_ms: _, moved_back: _, steps: _ },
+            credentials: Credentials {
+                tokens, join_tokens, authority: _, enrolled_agents: _, revoked: _, operator_token: _, logouts: _,
+            },
+            revision: _, next_id: _, now: _, cluster_version: _, leader_epoch: _, last_plan_seq: _, settings: _,
+            events: _, job_uids: _, job_indexes: _, addresses: _, audit: _, volumes: _,
         } = self;
-        visit(Record, clock_jumped_at);
+        visit(Record, jumped_at);
         for_each_value(&mut ingress.certificates, |certificate| {
             certificate.failure.iter_mut().for_each(|failure| visit(Timer, &mut failure.retry_at));
         });

@@ -14,9 +14,9 @@ impl State {
         cluster_epoch: ClusterEpoch,
         changes: &mut Changes,
     ) -> Outcome {
-        self.cluster_epoch.get_or_insert(cluster_epoch);
+        self.epochs.current.get_or_insert(cluster_epoch);
         // A recovered server may be started much later. Agents can register only from now on.
-        if let (None, Some(restored)) = (self.leader_epoch, &mut self.restored) {
+        if let (None, Some(restored)) = (self.leader_epoch, &mut self.epochs.restored) {
             restored.at = self.now;
         }
         self.leader_epoch = Some(LeaderEpochRecord { epoch: self.revision, server, boot_nonce });

@@ -71,7 +71,7 @@ impl State {
         // Fence tokens are revisions, and must exceed those that the lost servers have issued.
         from.revision = Revision(from.revision.0 + ID_GAP);
         let mut after = self.restored_from(from, cluster_epoch);
-        after.stable_id = Some(cluster_epoch);
+        after.epochs.stable_id = Some(cluster_epoch);
         let message =
             format!("the cluster was recovered from server {survivor} after the loss of its quorum");
         self.replace_with(after, message, changes)
@@ -117,7 +117,7 @@ impl State {
         if force || self.jobs.is_empty() || self.shares_lineage(&backup.state) {
             return Ok(backup);
         }
-        let (theirs, ours) = (backup.meta.cluster_epoch, self.cluster_epoch.unwrap_or(ClusterEpoch(0)));
+        let (theirs, ours) = (backup.meta.cluster_epoch, self.epochs.current.unwrap_or(ClusterEpoch(0)));
         let message = format!(
             "the snapshot belongs to cluster {theirs}, but this is cluster {ours} and it has {} jobs",
             self.jobs.len()
@@ -130,8 +130,9 @@ impl State {
     /// Returns whether the two states share a cluster epoch or one descends from the other.
     pub(in crate::state) fn shares_lineage(&self, other: &Self) -> bool {
         let descends = |state: &Self, to: &Self| {
-            to.cluster_epoch
-                .is_some_and(|epoch| state.cluster_epoch == Some(epoch) || state.descends_from(epoch))
+            to.epochs
+                .current
+                .is_some_and(|epoch| state.epochs.current == Some(epoch) || state.descends_from(epoch))
         };
         descends(self, other) || descends(other, self)
     }
@@ -142,8 +143,8 @@ impl State {
         self.carry_addresses(&mut state, cluster_epoch);
         state.audit = self.audit_after_restore(&state);
         let revision = self.revision.max(state.revision.next());
-        let epochs = state.ancestor_epochs.iter().chain(&state.cluster_epoch);
-        let epochs = epochs.chain(&self.ancestor_epochs).chain(&self.cluster_epoch).copied();
+        let epochs = state.epochs.ancestors.iter().chain(&state.epochs.current);
+        let epochs = epochs.chain(&self.epochs.ancestors).chain(&self.epochs.current).copied();
         let mut ancestors = imbl::Vector::new();
         for epoch in epochs {
             ancestors.retain(|previous| *previous != epoch);
@@ -152,11 +153,11 @@ impl State {
         while ancestors.len() > MAX_ANCESTOR_EPOCHS {
             ancestors.pop_front();
         }
-        state.previous_cluster_epoch = state.cluster_epoch;
-        state.cluster_epoch = Some(cluster_epoch);
-        state.ancestor_epochs = ancestors;
+        state.epochs.previous = state.epochs.current;
+        state.epochs.current = Some(cluster_epoch);
+        state.epochs.ancestors = ancestors;
         // The servers keep their cluster id, which may differ from that of the backup.
-        state.stable_id = self.cluster_id();
+        state.epochs.stable_id = self.cluster_id();
         let next_id = state.next_id;
         state.next_id = state.next_id.max(self.next_id) + ID_GAP + (cluster_epoch.0 & 0xffff_ffff);
         if state.now > self.now {
@@ -164,15 +165,15 @@ impl State {
             state.move_cursors(self.now, Some(self.now));
             state.move_time_to(self.now);
         }
-        state.clock_steps.clone_from(&self.clock_steps);
-        (state.now, state.clock_offset_ms) = (self.now, self.clock_offset_ms);
+        state.clock.steps.clone_from(&self.clock.steps);
+        (state.now, state.clock.offset_ms) = (self.now, self.clock.offset_ms);
         self.carry_credentials(&mut state, is_replacement);
         state.cluster_version = state.cluster_version.max(self.cluster_version);
         state.revision = revision;
         (state.leader_epoch, state.last_plan_seq, state.staging) = (None, 0, None);
         // A pause in the backup refers to node losses at the time of the backup.
         state.reschedule_pause = None;
-        state.restored = Some(RestorePoint { at: state.now, next_id, revision });
+        state.epochs.restored = Some(RestorePoint { at: state.now, next_id, revision });
         state.dedup.expire(state.now, 0);
         self.close_sessions(&mut state, revision);
         state
@@ -183,23 +184,25 @@ impl State {
     /// New servers that replace lost ones also accept the tokens of the backup. They adopt its CA if they have its
     /// cluster key, so that the agents can reconnect with their certificates.
     fn carry_credentials(&self, state: &mut Self, is_replacement: bool) {
-        let key_of = |state: &Self| state.authority.as_ref().map(|authority| authority.sealed_with);
+        let key_of =
+            |state: &Self| state.credentials.authority.as_ref().map(|authority| authority.sealed_with);
         if is_replacement && key_of(state) == key_of(self) {
-            state.revoked.extend(self.revoked.clone());
+            state.credentials.revoked.extend(self.credentials.revoked.clone());
             // They pin the CA that is discarded.
-            state.join_tokens.clear();
+            state.credentials.join_tokens.clear();
         } else {
-            (state.authority, state.revoked) = (self.authority.clone(), self.revoked.clone());
-            state.join_tokens = self.join_tokens.clone();
-            state.enrolled_agents.extend(self.enrolled_agents.clone());
+            (state.credentials.authority, state.credentials.revoked) =
+                (self.credentials.authority.clone(), self.credentials.revoked.clone());
+            state.credentials.join_tokens = self.credentials.join_tokens.clone();
+            state.credentials.enrolled_agents.extend(self.credentials.enrolled_agents.clone());
         }
-        let is_free = |name: &str| self.tokens.values().all(|token| token.spec.name != name);
-        let tokens = std::mem::take(&mut state.tokens).into_iter();
+        let is_free = |name: &str| self.credentials.tokens.values().all(|token| token.spec.name != name);
+        let tokens = std::mem::take(&mut state.credentials.tokens).into_iter();
         let kept = tokens.filter(|(_, token)| is_replacement && is_free(&token.spec.name));
-        state.tokens = kept.chain(self.tokens.clone()).collect();
-        state.logouts.extend(self.logouts.clone());
+        state.credentials.tokens = kept.chain(self.credentials.tokens.clone()).collect();
+        state.credentials.logouts.extend(self.credentials.logouts.clone());
         // The admin who restores must not be locked out.
-        state.operator_token = self.operator_token.clone();
+        state.credentials.operator_token = self.credentials.operator_token.clone();
     }
 
     /// Invalidates the sessions of both states, so that every node must register again.

@@ -41,7 +41,7 @@ impl Meta {
     #[must_use]
     pub fn new(state: &State, taken_at: Timestamp) -> Self {
         Self {
-            cluster_epoch: state.cluster_epoch.unwrap_or(ClusterEpoch(0)),
+            cluster_epoch: state.epochs.current.unwrap_or(ClusterEpoch(0)),
             revision: state.revision,
             taken_at,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -88,7 +88,8 @@ pub fn read<R: Read>(from: R) -> Result<Backup, Error> {
     if content.read(&mut [0]).map_err(Error::from_io)? != 0 {
         return Err(Error::Corrupt("unexpected data after the state".to_owned()));
     }
-    if state.revision != meta.revision || state.cluster_epoch.unwrap_or(ClusterEpoch(0)) != meta.cluster_epoch
+    if state.revision != meta.revision
+        || state.epochs.current.unwrap_or(ClusterEpoch(0)) != meta.cluster_epoch
     {
         return Err(Error::Corrupt("the state does not match the header".to_owned()));
     }

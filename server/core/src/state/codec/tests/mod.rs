@@ -268,8 +268,12 @@ fn read_field(name: &str, value: &[u8]) -> Result<State, RecordError> {
 fn false_lengths_are_errors() {
     // An array, a map, a string and a binary value that claim 4 GiB.
     for marker in [0xdd, 0xdf, 0xdb, 0xc6] {
-        for name in ["future", "allocs", "tokens", "ancestor_epochs", "clock_steps", "alerts"] {
+        for name in ["future", "allocs", "alerts"] {
             assert!(read_field(name, &[marker, 0xff, 0xff, 0xff, 0xff]).is_err(), "{name} {marker:x}");
+        }
+        for (subject, name) in [("credentials", "tokens"), ("epochs", "ancestors"), ("clock", "steps")] {
+            let value = [&[0x81], &encoding::encode(&name)[..], &[marker, 0xff, 0xff, 0xff, 0xff]].concat();
+            assert!(read_field(subject, &value).is_err(), "{subject}.{name} {marker:x}");
         }
     }
 }

@@ -114,7 +114,7 @@ impl State {
                 ("settings set", changes.collect::<Vec<_>>().join(" "))
             }
             Kind::ResumeRescheduling => ("reschedule resume", String::new()),
-            Kind::PutAuthority(_) => ("key rotate", self.authority.as_ref().map(|_| "cluster key".to_owned())?),
+            Kind::PutAuthority(_) => ("key rotate", self.credentials.authority.as_ref().map(|_| "cluster key".to_owned())?),
             Kind::CreateToken { spec, hash } => {
                 let scopes = if spec.scopes.is_empty() { String::new() } else { format!(" in {}", show_scopes(&spec.scopes)) };
                 ("token create", format!("{} ({}{scopes}, hash {})", spec.name, spec.role.as_str(), short_hash(hash)))
@@ -125,7 +125,7 @@ impl State {
             Kind::PutOperatorToken(_) => ("token rotate", "admin".to_owned()),
             Kind::RevokeMember { revoked: Some(it), .. } => ("member revoke", format!("{} {}", it.role, it.name)),
             Kind::RevokeMember { id, revoked: None } => {
-                ("member reinstate", self.revoked.get(id).map(|it| format!("{} {}", it.role, it.name))?)
+                ("member reinstate", self.credentials.revoked.get(id).map(|it| format!("{} {}", it.role, it.name))?)
             }
             Kind::ChangeIngress(change) => ingress_change(change, node)?,
             Kind::Enrollment(change) => enrollment_change(change),

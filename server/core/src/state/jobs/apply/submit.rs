@@ -157,7 +157,7 @@ impl State {
             rebalance: Default::default(),
             node: None,
         };
-        self.dependents.replace(None, Some(&record.current().job));
+        self.job_indexes.dependents.replace(None, Some(&record.current().job));
         self.job_uids.allocate(&key, &self.jobs);
         self.jobs.insert(record);
         self.sync_job_indexes(&key);
@@ -200,7 +200,7 @@ impl State {
             }
             match next {
                 Some(next) => {
-                    self.dependents.replace(Some(&previous.job), Some(&next.job));
+                    self.job_indexes.dependents.replace(Some(&previous.job), Some(&next.job));
                     record.versions.push(next);
                 }
                 None if previous.deployment.is_rejected() => record.failed_version = Some(previous.version),
@@ -229,9 +229,12 @@ impl State {
         let job = versions.last().map(|current| &current.job);
         let is_system = job.is_some_and(|job| job.groups.values().any(|group| group.kind.is_per_node()));
         for (index, is_member) in [
-            (&mut self.system_jobs, is_system),
-            (&mut self.routed_jobs, versions.iter().any(|version| version.job.routes().next().is_some())),
-            (&mut self.colocated_jobs, job.is_some_and(|job| job.colocate)),
+            (&mut self.job_indexes.system, is_system),
+            (
+                &mut self.job_indexes.routed,
+                versions.iter().any(|version| version.job.routes().next().is_some()),
+            ),
+            (&mut self.job_indexes.colocated, job.is_some_and(|job| job.colocate)),
         ] {
             if is_member {
                 index.insert(key.clone());

@@ -97,7 +97,8 @@ impl State {
             return Err(version_not_found(&record, to));
         };
         // The handler has checked the priority, but a concurrent write may have changed the target.
-        let is_scoped = || self.tokens.values().any(|it| it.spec.name == actor && !it.spec.scopes.is_empty());
+        let is_scoped =
+            || self.credentials.tokens.values().any(|it| it.spec.name == actor && !it.spec.scopes.is_empty());
         if version.job.priority > DEFAULT_PRIORITY && is_scoped() {
             let message =
                 format!("the priority of version {} needs a token without a scope", version.version);

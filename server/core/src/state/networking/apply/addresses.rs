@@ -105,7 +105,7 @@ impl State {
 
     /// Frees the addresses of the jobs that a restore has removed, once their allocations and the GC threshold have ended.
     pub(in crate::state) fn release_removed_jobs(&mut self) {
-        if self.restored.is_some_and(|it| self.now.since(it.at) < self.settings.alloc_gc_threshold) {
+        if self.epochs.restored.is_some_and(|it| self.now.since(it.at) < self.settings.alloc_gc_threshold) {
             return;
         }
         for job in self.addresses.removed_jobs.clone() {

@@ -101,7 +101,7 @@ impl State {
 
     /// Returns the routes that jobs have, or would get back in a rollback. A route may appear more than once.
     pub fn claimed_routes(&self) -> impl Iterator<Item = (&JobKey, &Route)> {
-        let records = self.routed_jobs.iter().filter_map(|key| self.jobs.get(key));
+        let records = self.job_indexes.routed.iter().filter_map(|key| self.jobs.get(key));
         records.flat_map(|record| record.claimed_routes().map(|route| (&*record.key, route)))
     }
 

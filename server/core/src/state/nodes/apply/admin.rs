@@ -60,8 +60,11 @@ impl State {
         fail_on(self.reject_purge(&node, self.now))?;
         self.remove_node(id, changes);
         let name = &node.identity.name;
-        let effect =
-            if self.authority.is_some() { "; its agent needs a new join token to return" } else { "" };
+        let effect = if self.credentials.authority.is_some() {
+            "; its agent needs a new join token to return"
+        } else {
+            ""
+        };
         let text = format!("node {name} ({id}) was purged by {actor}{effect}");
         self.record(changes, EventDraft::info(EventKind::NodePurged, Subject::default(), text));
         Ok(self.written(true))
@@ -122,6 +125,6 @@ impl State {
 
     /// Marks all system jobs as dirty, including blocked ones, after the set of schedulable nodes changed.
     pub(super) fn mark_system_jobs(&self, changes: &mut Changes) {
-        changes.jobs.extend(self.system_jobs.iter().cloned());
+        changes.jobs.extend(self.job_indexes.system.iter().cloned());
     }
 }

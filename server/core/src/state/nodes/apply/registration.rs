@@ -31,7 +31,7 @@ impl State {
         fail_on(self.reject_identity_conflict(&identity))?;
         fail_on(self.reject_name_takeover(&identity))?;
         fail_on(self.reject_ended_enrollment(identity.id, &identity.name))?;
-        if self.authority.is_some() {
+        if self.credentials.authority.is_some() {
             fail_on(self.reject_ambiguous_member(identity.id.0, &identity.name, &[]))?;
         }
         let (id, name) = (identity.id, identity.name.clone());
@@ -42,14 +42,14 @@ impl State {
         self.take_over_name(id, &name, changes);
         self.end_name_takeover(id);
         inherited.iter().for_each(|alloc| self.acquire_resources(*alloc));
-        let of_this_epoch = reported.iter().filter(|(epoch, ..)| self.cluster_epoch == Some(*epoch));
+        let of_this_epoch = reported.iter().filter(|(epoch, ..)| self.epochs.current == Some(*epoch));
         self.reclaim_colocated(id, &of_this_epoch.map(|(_, status, _)| status).collect::<Vec<_>>(), changes);
         let (mut known_ids, mut unknown_ids) = (inherited.clone(), Vec::new());
         for (cluster_epoch, status, resources) in reported {
             if inherited.contains(&status.id) {
                 continue;
             }
-            let ours = (self.cluster_epoch == Some(cluster_epoch) || self.descends_from(cluster_epoch))
+            let ours = (self.epochs.current == Some(cluster_epoch) || self.descends_from(cluster_epoch))
                 && self.allocs.get(status.id).is_some_and(|alloc| alloc.node == id);
             if ours {
                 known_ids.push(status.id);

@@ -45,7 +45,7 @@ impl State {
     /// Records missed times, with one event for all of them.
     fn record_missed(&mut self, key: &JobKey, times: &[Timestamp], changes: &mut Changes) {
         let (now, mut last) = (self.now, None);
-        let cause = match self.restored.filter(|restored| times.last() <= Some(&restored.at)) {
+        let cause = match self.epochs.restored.filter(|restored| times.last() <= Some(&restored.at)) {
             Some(_) => "the restored state has no record of that time, so it may have run",
             None => "the cluster had no leader at that time, or its clock jumped forward",
         };
@@ -86,9 +86,9 @@ impl State {
             record.runs.last_id_before_cursor = record.runs.last_id;
         }
         if let Some(due) = old.and_then(|old| old.due()) {
-            self.due_schedules.remove(&(due, key.clone()));
+            self.job_indexes.due_schedules.remove(&(due, key.clone()));
         }
-        self.due_schedules.extend(cursor.and_then(|new| new.due()).map(|due| (due, key.clone())));
+        self.job_indexes.due_schedules.extend(cursor.and_then(|new| new.due()).map(|due| (due, key.clone())));
     }
 
     /// Adapts the cursors to a clock step to `to` that is about to be applied.
@@ -96,7 +96,7 @@ impl State {
     /// Only a step that undoes an earlier one shows which of the two clocks was wrong.
     pub(in crate::state) fn step_schedules(&mut self, to: Timestamp) {
         let by_ms = to.offset_from(self.now);
-        let offset_ms = self.clock_offset_ms.saturating_add(by_ms);
+        let offset_ms = self.clock.offset_ms.saturating_add(by_ms);
         let mut wrong_since = None;
         if by_ms.unsigned_abs() >= CLOCK_ERROR_MS {
             let is_undone = |step: &ClockStep| {
@@ -104,11 +104,11 @@ impl State {
                     && self.now.since(step.from)
                         <= Duration::from_millis(by_ms.unsigned_abs()) * CORRECTED_WITHIN
             };
-            if let Some(undone) = self.clock_steps.iter().rposition(is_undone) {
-                wrong_since = self.clock_steps.drain(undone..).next().map(|step| step.from);
+            if let Some(undone) = self.clock.steps.iter().rposition(is_undone) {
+                wrong_since = self.clock.steps.drain(undone..).next().map(|step| step.from);
             } else {
-                self.clock_steps.push(ClockStep { from: self.now, offset_ms: self.clock_offset_ms });
-                self.clock_steps.drain(..self.clock_steps.len().saturating_sub(CLOCK_STEPS_KEPT));
+                self.clock.steps.push(ClockStep { from: self.now, offset_ms: self.clock.offset_ms });
+                self.clock.steps.drain(..self.clock.steps.len().saturating_sub(CLOCK_STEPS_KEPT));
             }
         }
         self.move_cursors(to, wrong_since);
