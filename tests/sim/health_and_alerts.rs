@@ -158,9 +158,9 @@ impl HealthAndAlerts {
             if node.is_replaced() {
                 continue;
             }
-            let has_alert = open.contains(&*format!("node {name}"));
-            let holds =
-                has_alert == (liveness == Liveness::Down) || (!has_alert && open.contains("cluster nodes"));
+            let has_alert = open.contains(&AlertSubject::Node(name.clone()));
+            let holds = has_alert == (liveness == Liveness::Down)
+                || (!has_alert && open.contains(&AlertSubject::MassLoss));
             ensure(INVARIANT, holds, || format!("{name} is {liveness:?}, and the open alerts are {open:?}"))?;
         }
         Ok(())

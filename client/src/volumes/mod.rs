@@ -310,7 +310,7 @@ impl Work {
     }
 }
 
-/// Returns whether the operation deletes or replaces data.
+/// Returns whether the operation deletes or replaces the data in the volumes themselves. Old copies do not count.
 fn changes_data(operation: &Operation) -> bool {
     matches!(
         operation,

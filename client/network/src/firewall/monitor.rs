@@ -1,7 +1,5 @@
 //! Notifications from the kernel, which save polling with child processes.
 
-use std::io;
-
 use rustix::net::Protocol;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;

@@ -162,7 +162,7 @@ impl Handler for TestChannel {
             Err(error) => AlertChange::Failing { channel, message: error.error.clone() },
         };
         cluster.propose(Kind::ChangeAlerts(Box::new(change))).await?;
-        delivered.map_err(|error| delivery_error(&AlertSubject::Channel(name.to_owned()), error))?;
+        delivered.map_err(|error| delivery_error(&format!("channel {name}"), error))?;
         Ok(WriteResult { changed: false, revision: state.revision, ..WriteResult::default() })
     }
 }

@@ -226,14 +226,14 @@ fn long_slot_names(record: &JobRecord) -> impl Iterator<Item = String> {
     let with_slots = groups.filter(|(_, spec)| !spec.kind.is_batch() && !spec.kind.is_per_node());
     with_slots.filter_map(|(group, spec)| {
         let label = format!("{group}-{}", spec.count.checked_sub(1)?);
-if label.len() <= MAX_NAME_LEN {
-return None;
-}
-Some(format!(
-                "the slot name `{label}` of {} does not resolve, because DNS allows only {MAX_NAME_LEN} characters; \
-                 shorten the group's name",
-group_name(&record.key.name, group)
-))
+        if label.len() <= MAX_NAME_LEN {
+            return None;
+        }
+        Some(format!(
+            "the slot name `{label}` of {} does not resolve, because DNS allows only {MAX_NAME_LEN} characters; \
+             shorten the group's name",
+            group_name(&record.key.name, group)
+        ))
     })
 }
 

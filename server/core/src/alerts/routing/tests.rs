@@ -263,8 +263,9 @@ fn many_alerts_of_one_namespace_do_not_hide_another_namespace() {
     let mut router = Fixture::new(ONE_CHANNEL);
     (0..50).for_each(|number| router.fire(&format!("j{number}"), AlertKind::TaskFailed));
     router.fire("web", AlertKind::TaskFailed);
-    router.observed.firing.get_mut("job default/web").unwrap().alert.namespace = Some("shop".into());
-    for cause in &mut router.observed.firing.get_mut("job default/web").unwrap().causes {
+    let subject = proto::model::AlertSubject::Job(proto::ids::JobKey::new("default", "web"));
+    router.observed.firing.get_mut(&subject).unwrap().alert.namespace = Some("shop".into());
+    for cause in &mut router.observed.firing.get_mut(&subject).unwrap().causes {
         cause.alert.namespace = Some("shop".into());
     }
     router.decide();
