@@ -15,13 +15,14 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use proto::ids::NodeId;
-use proto::model::{AllocStatus, DataIds, Lifecycle, TaskPhase, TaskStatus};
+use proto::model::{AllocStatus, DataIds, TaskStatus};
 use proto::time::BootTime;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tracing::Instrument as _;
 
+use super::alloc_handle::Handle;
 use super::health::{self, AllocChecks};
 use super::log;
 use super::outbox::Outbox;
@@ -96,58 +97,6 @@ impl Shared {
 
     pub(super) fn start_inputs<'a>(&self, record: &'a Record) -> Inputs<'a> {
         record.start_inputs(*self.may_start.borrow(), self.clock.boot())
-    }
-}
-
-#[derive(Clone, Debug)]
-pub struct Handle {
-    inbox: mpsc::Sender<Message>,
-    view: watch::Receiver<View>,
-}
-
-impl Handle {
-    /// Sends a message, waiting if the inbox is full. The message is dropped if the actor has ended.
-    pub async fn send(&self, message: Message) {
-        let _ = self.inbox.send(message).await;
-    }
-
-    #[must_use]
-    pub fn view(&self) -> View {
-        self.view.borrow().clone()
-    }
-
-    #[must_use]
-    pub fn watch(&self) -> watch::Receiver<View> {
-        self.view.clone()
-    }
-
-    /// Returns how long the allocation may run without a confirmed heartbeat. `None` if it is terminal or has
-    /// no fence.
-    #[must_use]
-    pub fn fence(&self) -> Option<Duration> {
-        let view = self.view.borrow();
-        view.spec.fence.filter(|_| !view.status.state.is_terminal()).map(|fence| fence.after)
-    }
-
-    /// Waits until the allocation is terminal. Cancel safe.
-    pub async fn wait_terminal(&self) {
-        let mut view = self.view.clone();
-        let _ = view.wait_for(|view| view.status.state.is_terminal()).await;
-    }
-
-    /// Waits until all tasks have exited, except for poststop tasks, which do not start after
-    /// [`Message::Halt`]. Cancel safe.
-    pub async fn wait_halted(&self) {
-        let is_poststop = |view: &View, name: &str| {
-            view.spec.group.tasks.get(name).is_some_and(|task| task.lifecycle == Lifecycle::Poststop)
-        };
-        let is_halted = |view: &View, task: &TaskStatus| match task.phase {
-            TaskPhase::Ended => true,
-            TaskPhase::Waiting => is_poststop(view, &task.name),
-            _ => false,
-        };
-        let mut view = self.view.clone();
-        let _ = view.wait_for(|view| view.status.tasks.iter().all(|task| is_halted(view, task))).await;
     }
 }
 

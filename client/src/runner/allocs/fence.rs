@@ -3,7 +3,8 @@
 use client_core::task_machine::Phase;
 use proto::time::BootTime;
 
-use super::alloc::{Alloc, Handle, Message};
+use super::alloc::{Alloc, Message};
+use super::alloc_handle::Handle;
 use super::manager::Manager;
 use crate::runner::tasks::perform::{self, attempt_id};
 

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
 use super::alloc::{self, Message as ToAlloc, Shared};
+use super::alloc_handle;
 use super::effects::SAVE_RETRY;
 pub use super::handle::{AgentStopping, ApplyOutcome, Handle, Registration};
 use super::handle::{Message, Sweep};
@@ -77,7 +78,7 @@ pub(super) struct Manager {
     /// Terminal allocations whose logs were removed to free space, but whose record is still needed.
     pub(super) logs_removed: BTreeSet<AllocId>,
     pub(super) release_ages: client_core::retention::ReleaseAges,
-    pub(super) allocs: BTreeMap<AllocId, alloc::Handle>,
+    pub(super) allocs: BTreeMap<AllocId, alloc_handle::Handle>,
     pub(super) secrets: super::secrets::ReceivedSecrets,
     /// The orphaned attempts that were already asked to stop. Bounded by the driver's attempts.
     pub(super) seen_orphans: BTreeSet<AttemptId>,
@@ -205,7 +206,7 @@ impl Manager {
             // The agent is about to exit and reports no more statuses, so it does not register again.
             Message::Registration(_) if self.shutdown == Some(ShutdownReason::HostShutdown) => {}
             Message::Registration(reply) => {
-                let allocs = self.allocs.values().map(alloc::Handle::view);
+                let allocs = self.allocs.values().map(alloc_handle::Handle::view);
                 let allocs = allocs.filter(|view| view.released_at.is_none() && view.spec.one_off.is_none());
                 let allocs = allocs.map(|view| view.to_wire());
                 let orphans = self.orphans.borrow().clone();
@@ -220,7 +221,7 @@ impl Manager {
                 let _ = reply.send(self.allocs.iter().map(|(id, handle)| (*id, handle.view())).collect());
             }
             Message::Watch(id, reply) => {
-                let _ = reply.send(self.allocs.get(&id).map(alloc::Handle::watch));
+                let _ = reply.send(self.allocs.get(&id).map(alloc_handle::Handle::watch));
             }
             Message::StartOneOff(request, reply) => drop(reply.send(self.start_one_off(*request).await)),
             Message::OneOffEnded(id) => self.remove_one_off(id).await,

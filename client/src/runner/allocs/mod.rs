@@ -2,6 +2,7 @@
 
 mod additions;
 pub mod alloc;
+mod alloc_handle;
 mod data;
 mod effects;
 mod fence;
