@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use proto::error::Error;
-use proto::model::{Group, ImageName, Job, Origin, Task};
+use proto::model::{Claim, Group, ImageName, Job, Origin, Task};
 
 use crate::state::{JobRecord, State};
 
@@ -50,7 +50,7 @@ pub fn check(
         }
     }
 
-    origin.claim = Default::default();
+    origin.claim = Claim::default();
     job.origin = Some(origin);
     Ok(warnings)
 }
@@ -127,7 +127,7 @@ impl Existing {
         let hint = format!(
             "run this one as a separate job with {rename}, or on another node with `--namespace NAME`; to update the existing job and use its data, pass `--replace`"
         );
-        let message = format!("job `{}` already exists and may belong to another project", self.job.key);
+        let message = format!("job `{}` already exists and {}", self.job.key, Claim::REFUSAL);
         Error::refused(message).details(details).hint(hint)
     }
 }
@@ -146,8 +146,6 @@ fn keeps_most_services(old: &Job, new: &Job) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use proto::model::Claim;
-
     use super::*;
 
     const SHOP: &str = "web: {image: 'hub.local/shop:1'}, db: {image: 'postgres:16'}";

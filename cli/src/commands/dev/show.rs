@@ -100,8 +100,15 @@ async fn run_all(
     if !jobs.is_empty() && tokio::time::timeout(NODE_TIMEOUT, wait_for_node(servers)).await.is_err() {
         progress.stderr.notice("the node is not up yet; submitting the jobs anyway");
     }
+
+    // The cluster of `dev` belongs to the files on its command line.
+    let mut jobs = jobs.to_vec();
+    for origin in jobs.iter_mut().filter_map(|job| job.origin.as_mut()) {
+        origin.claim.replace = true;
+    }
+
     let submitted =
-        run::submit(servers, jobs, images, OnExisting::Update, "minijob dev", pending(), progress).await?;
+        run::submit(servers, &jobs, images, OnExisting::Update, "minijob dev", pending(), progress).await?;
     let mut reported = Revision(0);
     for report in run::watch(servers, &submitted, run::FollowOptions::default(), progress).await? {
         report.print_success(progress);

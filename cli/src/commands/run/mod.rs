@@ -148,7 +148,7 @@ async fn deploy(
 
     if args.docker.take_over || args.docker.build {
         // A build would move the image tags of another project of the same name.
-        planning::check_refusals(servers, &jobs, &images).await?;
+        planning::check_ownership(servers, &jobs, &images).await?;
         let takeover_exit =
             run_docker_steps(args, &mut jobs, &projects, &images, servers, &mut progress).await?;
         if let Some(exit) = takeover_exit {

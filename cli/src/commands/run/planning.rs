@@ -3,7 +3,7 @@
 use proto::api::EncodedJob;
 use proto::api::jobs::PlanJob;
 use proto::error::{Error, Kind};
-use proto::model::Job;
+use proto::model::{Claim, Job};
 use proto::view::Plan;
 
 use super::images::ImageUpdates;
@@ -43,15 +43,15 @@ pub async fn plan_one_of(
     Err(error)
 }
 
-/// Fails if the servers would refuse one of the jobs. Other errors are left to the submission.
-pub(super) async fn check_refusals(
+/// Fails if one of the jobs would replace another project. A build or a takeover may yet remove any other error.
+pub(super) async fn check_ownership(
     servers: &Servers,
     jobs: &[Job],
     images: &ImageUpdates,
 ) -> Result<(), Error> {
     for job in jobs {
-        if let Err(error) = plan_one_of(servers, job, jobs, images).await
-            && error.kind == Kind::Refused
+        if let Err(error) = fetch_plan(servers, job, images).await
+            && error.message.ends_with(Claim::REFUSAL)
         {
             return Err(error);
         }

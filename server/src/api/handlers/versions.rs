@@ -156,8 +156,11 @@ impl Handler for PlanJob {
         let mut job = check_job(caller, self.job.0).await?;
         super::namespaces::check_allow_from(&cluster.snapshot(), caller, &job, &self.namespaces)?;
         super::ingress::check_routes(call, std::slice::from_ref(&job))?;
-        let image_notes = pin_images(call, &mut job, &self.images).await?.image_notes;
+
+        // A client plans before it builds an image, and needs the check even if the image does not exist yet.
+        let pinned = pin_images(call, &mut job, &self.images).await;
         let mut warnings = super::ownership::check(&cluster.snapshot(), &mut job)?;
+        let image_notes = pinned?.image_notes;
         job.origin = None;
 
         let found = super::volumes::find_existing(call, &job).await?;
