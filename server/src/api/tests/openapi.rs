@@ -135,9 +135,9 @@ async fn every_endpoint_refuses_the_parameters_that_it_does_not_document() {
         }
 
         if endpoint.query.is_some() {
-            let response = rig.send(&request, &head, r#"{"dry_run": true}"#).await;
+            let response = rig.send(&request, &head, r#"{"pretend": true}"#).await;
             let expected =
-                if endpoint.method == "post" { "unknown field `dry_run`" } else { "takes no body" };
+                if endpoint.method == "post" { "unknown field `pretend`" } else { "takes no body" };
             assert!(response.body.contains(expected), "{request}: {response:?}");
         }
     }
