@@ -107,7 +107,7 @@ impl Follower {
             false => outcome::evaluate(&self.goal, &self.preexisting, self.last.is_none(), &status),
         };
         let outcome = match self.consider_other_groups(evaluated, &status) {
-            FollowState::InProgress if self.sees_ungated_deployment_end(&status) => {
+            FollowState::InProgress if self.sees_ungated_deployment_fail(&status) => {
                 FollowState::Finished(Outcome::Halted(Box::new(status.deployment.clone())))
             }
             FollowState::Unconfirmed(outcome) if self.failure_unconfirmed => FollowState::Finished(outcome),
@@ -152,7 +152,11 @@ impl Follower {
             return FollowState::Finished(Outcome::Failed(Box::new(alloc_failure(alloc))));
         }
 
-        let is_overdue = |alloc: &&AllocView| status.failed_starts.contains(&alloc.id);
+        // A service that was broken before does not fail the deployment of another one.
+        let is_unrelated =
+            |alloc: &AllocView| self.follows_deployment && alloc.created_at < status.deployment.started_at;
+        let is_overdue =
+            |alloc: &&AllocView| status.failed_starts.contains(&alloc.id) && !is_unrelated(alloc);
         if let Some(alloc) = tolerated_allocs(status).find(is_overdue) {
             return FollowState::Finished(Outcome::Failed(Box::new(outcome::start_failure(alloc))));
         }
@@ -166,16 +170,16 @@ impl Follower {
         if is_open { FollowState::InProgress } else { state }
     }
 
-    /// Returns whether a deployment without a health gate has failed or was paused since the last status. An outcome from
+    /// Returns whether a deployment without a health gate has failed since the last status. A failure from
     /// before the first status may predate the command, which can have removed its cause.
-    fn sees_ungated_deployment_end(&self, status: &JobStatus) -> bool {
+    fn sees_ungated_deployment_fail(&self, status: &JobStatus) -> bool {
         let Some(last) = &self.last else { return false };
         let deployment = &status.deployment;
 
         !deployment.health_gated
             && deployment.version == self.goal.version
             && last.deployment.status == DeploymentStatus::Running
-            && matches!(deployment.status, DeploymentStatus::Failed | DeploymentStatus::Paused)
+            && deployment.status == DeploymentStatus::Failed
     }
 
     /// Returns the allocations whose changes are not reported: preexisting terminal ones, those whose failure

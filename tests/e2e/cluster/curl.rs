@@ -53,7 +53,8 @@ fn job_file_replaces_a_compose_project_of_its_name_only_on_request() {
     std::fs::create_dir(&project).expect("writable");
     std::fs::write(project.join("compose.yml"), "services: {web: {image: '127.0.0.1:1/shop:1'}}")
         .expect("writable");
-    cluster.run_ok(&["run", "--detach", &project.to_string_lossy()]);
+    let submitted = cluster.run(&["run", "--detach", &project.to_string_lossy()]);
+    assert_eq!(submitted.code, 0, "{submitted:?}");
 
     for path in ["plan", "jobs"] {
         let refused = curl(&cluster, path, Some(json!({"job_file": JOB})));

@@ -34,7 +34,9 @@ fn check_failure(world: &World, failed: &Version) -> Result<(), String> {
         |alloc: &AllocView| alloc.group == GROUPS[WEB] && alloc.version == failed.number && !alloc.held;
     let may_have_changed_data =
         world.history.may_have_changed_data || world.servers.status().allocs.iter().any(may_have_started);
-    let may_halt = world.shape.auto_revert == Some(false)
+    // Without a health gate, the version has replaced no working copy that a rollback could restore.
+    let may_halt = !failed.deployment.health_gated
+        || world.shape.auto_revert == Some(false)
         || (protects_data(world) && may_have_changed_data)
         || failed.deployment.rollback_of.is_some()
         || world.history.last_stable().is_none_or(|stable| stable.has_programs_of(failed));

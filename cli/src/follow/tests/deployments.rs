@@ -217,19 +217,13 @@ fn wait_follows_a_first_version_that_may_crash_until_it_is_stable() {
 }
 
 #[test]
-fn first_deployment_ends_following_when_it_fails_or_is_paused() {
-    for end in [DeploymentStatus::Failed, DeploymentStatus::Paused] {
-        let running = job(Health::Waiting, 1, vec![]);
-        let mut ended = running.clone();
-        ended.deployment.status = end;
-        let mut follower = Follower::new(goal());
+fn first_deployment_ends_following_when_it_fails() {
+    let running = job(Health::Waiting, 1, vec![]);
+    let mut failed = running.clone();
+    failed.deployment.status = DeploymentStatus::Failed;
+    let mut follower = Follower::new(goal());
 
-        assert_eq!(
-            follower.observe(ended.clone(), NOW).outcome,
-            FollowState::InProgress,
-            "an earlier outcome"
-        );
-        assert_eq!(follower.observe(running, NOW).outcome, FollowState::InProgress);
-        assert!(matches!(outcome(&follower.observe(ended, NOW)), Outcome::Halted(_)));
-    }
+    assert_eq!(follower.observe(failed.clone(), NOW).outcome, FollowState::InProgress, "an earlier failure");
+    assert_eq!(follower.observe(running, NOW).outcome, FollowState::InProgress);
+    assert!(matches!(outcome(&follower.observe(failed, NOW)), Outcome::Halted(_)));
 }

@@ -87,8 +87,7 @@ fn failed_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Optio
 fn blocked_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Option<Alert> {
     let key = &record.key;
     let current = record.current();
-    // Without a health gate, the job's own alert reports the missing allocations.
-    if !current.deployment.is_blocked() || !current.deployment.is_gated() {
+    if !current.deployment.is_blocked() {
         return None;
     }
 

@@ -3,7 +3,7 @@
 use proto::ids::NodeId;
 use proto::model::DeploymentStatus;
 use proto::time::{Timestamp, millis};
-use proto::view::{DeploymentView, GroupDeploymentView};
+use proto::view::{DeploymentView, GroupDeploymentView, is_wait_for_own_group};
 
 use crate::format::one_line;
 use crate::scheduler::desired_slots;
@@ -44,7 +44,13 @@ pub fn deployment_view(
     // The following version may have been pruned.
     let next =
         record.versions.iter().find(|it| it.version > version.version).map(|it| it.deployment.status());
+    let unplaced = if is_current { overdue_placement(record, now) } else { None };
+    if unplaced.is_some() {
+        view.status = DeploymentStatus::Paused;
+    }
+
     view.message = message(&view, next);
+    view.message.extend(unplaced.map(|reason| format!("; {reason}")));
     if deployment.is_timed() {
         // The job stays healthy while its new version waits, so nothing else would show the reason.
         let mut waits = deployment.groups.keys().filter_map(|name| record.group(name)?.wait.as_ref());
@@ -58,6 +64,28 @@ pub fn deployment_view(
     }
     view.notes = notes(state, record, version, &view);
     view
+}
+
+/// Describes a group that an ungated deployment has not placed within its `progress_deadline`. Such a deployment counts
+/// as paused, and goes on by itself.
+fn overdue_placement(record: &JobRecord, now: Timestamp) -> Option<String> {
+    let current = record.current();
+    // A transfer of volumes keeps the job down on purpose.
+    if current.deployment.phase != Phase::Ungated || record.active_transfer().is_some() {
+        return None;
+    }
+
+    current.job.groups.iter().find_map(|(name, spec)| {
+        let wait = record.group(name)?.wait.as_ref()?;
+        let deadline = wait.since.max(current.deployment.progress_at).plus(spec.update.progress_deadline);
+        // The deadlines of the other group limit a wait for it.
+        if deadline > now || is_wait_for_own_group(&wait.message) {
+            return None;
+        }
+
+        let group = proto::names::group_name(&record.key.name, name);
+        Some(format!("{group} cannot be placed: {}", one_line(&wait.message)))
+    })
 }
 
 fn group_view(

@@ -50,15 +50,20 @@ pub(super) fn fails_at(
         return Some(now);
     }
 
+    // The time for pulling images and for prestart tasks does not count against `healthy_deadline`.
+    let started_at = alloc.first_ran_at;
     let limit = if spec.kind.is_batch() {
         // A step may run for any time, but not crash forever.
         tolerance?
-    } else if alloc.has_started() {
+    } else if started_at.is_some() {
         spec.update.healthy_deadline
     } else {
         spec.update.progress_deadline
     };
-    let deadline = alloc.awaited_since.max(current.deployment.resumed_at).plus(limit);
+
+    let since =
+        alloc.awaited_since.max(current.deployment.resumed_at).max(started_at.unwrap_or(Timestamp(0)));
+    let deadline = since.plus(limit);
     Some(crash_deadline_at(state, alloc).map_or(deadline, |crash_deadline| crash_deadline.min(deadline)))
 }
 

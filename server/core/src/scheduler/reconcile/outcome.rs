@@ -144,7 +144,7 @@ fn next_step(
         return Some(RolloutStep::Succeed);
     }
     if !current.deployment.is_gated() {
-        return ungated::next_step(state, record, diffs, now);
+        return ungated::next_step(state, record, diffs.last_mut()?, now);
     }
 
     let awaits_promotion = state.awaits_promotion(record, now);

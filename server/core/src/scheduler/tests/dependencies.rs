@@ -72,6 +72,9 @@ fn wait_message(world: &World, job: &str, group: &str) -> String {
     wait.map(|wait| with_progress(&world.state, record, group, &wait.message)).unwrap_or_default()
 }
 
+/// A decision that plans nothing, and only watches the allocations that have not started.
+const START_DEADLINE: &str = "reevaluate shop at 600000";
+
 #[test]
 fn group_waits_until_its_dependency_has_started() {
     let mut world = World::new(1);
@@ -79,7 +82,7 @@ fn group_waits_until_its_dependency_has_started() {
     world.settle();
     assert_eq!(active(&world, "shop"), ["db.0"]);
     assert_eq!(wait_message(&world, "shop", "web"), "waiting for group `db` to be started: 0 of 1 ready");
-    check(&world, "");
+    check(&world, START_DEADLINE);
     let db = alloc_of_group(&world, "shop", "db");
     report_running(&mut world, db);
     world.settle();
@@ -116,7 +119,7 @@ fn dependency_progress_does_not_produce_new_plans() {
             format!("waiting for group `db` to be started: {ready} of 3 ready")
         );
         report_running(&mut world, id);
-        check(&world, "");
+        check(&world, START_DEADLINE);
     }
 }
 

@@ -184,7 +184,10 @@ fn static_port_conflict_names_the_holder() {
     world.put(on_port(job("first", 1), 8080));
     world.settle();
     world.put(on_port(job("second", 1), 8080));
-    check(&world, "1 of second.second wait: the only node has port 8080 in use by first.0 on n0");
+    check(
+        &world,
+        "1 of second.second wait: the only node has port 8080 in use by first.0 on n0\nreevaluate first at 600000",
+    );
 }
 
 #[test]

@@ -61,6 +61,9 @@ pub struct Alloc {
     /// earlier time, so a slow image pull does not shorten it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub first_crash_at: Option<Timestamp>,
+    /// When all tasks first ran, or one of them first crashed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_ran_at: Option<Timestamp>,
     /// Whether the allocation counts toward its node's usage. True until it is reported terminal or its node
     /// is lost.
     pub holds_resources: bool,

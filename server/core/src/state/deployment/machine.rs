@@ -61,8 +61,6 @@ pub enum Blocker {
     Placement,
     /// A group that it depends on has lost its node.
     Dependency,
-    /// The deployment is not health-gated, and the group has not been placed within its `progress_deadline`.
-    Unplaced,
 }
 
 impl Blocker {
@@ -120,8 +118,8 @@ impl Deployment {
                 Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Block(blocked) => match phase {
-                Ungated | Canary | Rolling | Blocked(_) => Some(Blocked(blocked)),
-                Retrying(_) | Paused | PausedByFailure(_) | Halted(_) | Recovering(_) => None,
+                Canary | Rolling | Blocked(_) => Some(Blocked(blocked)),
+                Ungated | Retrying(_) | Paused | PausedByFailure(_) | Halted(_) | Recovering(_) => None,
                 Stopped | Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Fail(failure, response) => match phase {

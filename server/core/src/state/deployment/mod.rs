@@ -111,9 +111,8 @@ impl Deployment {
 
     /// Returns whether the deployment is health-gated, and has neither failed nor ended.
     #[must_use]
-    pub fn can_fail(&self) -> bool {
-        self.is_gated()
-            && matches!(self.phase, Phase::Canary | Phase::Rolling | Phase::Blocked(_) | Phase::Paused)
+    pub const fn can_fail(&self) -> bool {
+        matches!(self.phase, Phase::Canary | Phase::Rolling | Phase::Blocked(_) | Phase::Paused)
     }
 
     #[must_use]
@@ -200,6 +199,17 @@ impl VersionRecord {
     pub fn promotes_itself(&self) -> bool {
         let mut with_canaries = self.deployment.groups.iter().filter(|(_, group)| group.canaries > 0);
         with_canaries.all(|(name, _)| self.job.groups.get(name).is_some_and(|spec| spec.update.auto_promote))
+    }
+
+    /// Returns whether `alloc` can fail this version's deployment, which is running and not health-gated.
+    #[must_use]
+    pub fn is_judged_by(&self, alloc: &Alloc) -> bool {
+        if self.deployment.phase != Phase::Ungated || !self.has_spec_of(alloc) {
+            return false;
+        }
+
+        let is_service = self.job.groups.get(&*alloc.group).is_some_and(|spec| !spec.kind.is_batch());
+        is_service || steps(&self.job).contains(&*alloc.group)
     }
 
     /// Returns whether a failure of `alloc` fails this version's deployment.

@@ -17,6 +17,11 @@ pub(super) fn failure(state: &State, record: &JobRecord, now: Timestamp) -> Opti
 
 /// Returns the notes of the current deployment, which name the next attempt or command.
 pub(super) fn notes(state: &State, record: &JobRecord, now: Timestamp) -> Vec<ExplanationLine> {
+    // The failed allocations name their own next steps.
+    if record.current().deployment.is_retrying() {
+        return Vec::new();
+    }
+
     let notes = deployment_view(state, record, record.current(), now).notes;
     notes.into_iter().map(|note| ExplanationLine::new(None, note)).collect()
 }

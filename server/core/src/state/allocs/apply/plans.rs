@@ -8,6 +8,7 @@ use std::sync::Arc;
 use proto::ids::AllocId;
 use proto::model::{AllocState, Desired, EventKind, Order, StopReason, Subject};
 use proto::text::count;
+use proto::view::is_wait_for_own_group;
 
 use super::capacity::Footprint;
 use crate::state::apply::ApplyResult;
@@ -253,6 +254,7 @@ impl State {
             passing_since: None,
             awaited_since: now,
             first_crash_at: None,
+            first_ran_at: None,
             observation: None,
             holds_resources: true,
             resources,
@@ -356,10 +358,17 @@ impl State {
         }
         let is_unchanged = group.wait.as_ref().is_some_and(|before| before.message == wait.message);
         let since = group.wait.as_ref().map_or(self.now, |before| before.since);
+        let ends_own_wait = !is_wait_for_own_group(&wait.message)
+            && group.wait.as_ref().is_some_and(|before| is_wait_for_own_group(&before.message));
         group.wait = Some(Wait { count: wait.count, message: wait.message.clone(), since });
         if is_unchanged {
             return;
         }
+        // The wait keeps its start time, but the time of a long step must not pause the deployment.
+        if ends_own_wait && !record.current().deployment.is_gated() {
+            record.deployment_mut().progress_at = self.now;
+        }
+
         let subject = Subject { group: Some(wait.group), ..Subject::job(&wait.job) };
         let (job, message) = (&wait.job, &wait.message);
         let text = match wait.count as usize {

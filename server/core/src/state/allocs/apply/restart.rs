@@ -29,6 +29,9 @@ impl State {
         } else {
             self.stop_awaiting(&alloc, changes) || self.reopen_slot(&alloc, actor, changes)
         };
+        if changed {
+            self.retry_ungated(&alloc.job, changes);
+        }
         Ok(self.job_written(&alloc.job, changed))
     }
 

@@ -78,6 +78,9 @@ impl State {
             alloc.first_crash_at = Some(now);
         }
         let runs = all_tasks_running(alloc) && !alloc.lost;
+        if runs || alloc.first_crash_at.is_some() {
+            alloc.first_ran_at.get_or_insert(now);
+        }
         let is_passing =
             runs && alloc.tasks.iter().all(|task| task.health.as_ref().is_none_or(CheckResult::is_passing));
         if !is_passing {

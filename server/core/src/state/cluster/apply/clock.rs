@@ -261,13 +261,14 @@ fn visit_node(node: &mut NodeRecord, visit: Visitor<'_>) {
 #[rustfmt::skip]
 fn visit_alloc(alloc: &mut Alloc, visit: Visitor<'_>) {
     let Alloc {
-        tasks, lost_at, running_since, passing_since, awaited_since, first_crash_at, created_at, ended_at, observation,
+        tasks, lost_at, running_since, passing_since, awaited_since, first_crash_at, first_ran_at, created_at, ended_at,
+        observation,
         id: _, job: _, version: _, spec_version: _, group: _, index: _, node: _, role: _, desired: _, state: _,
         reported: _, lost: _, healthy: _, holds_resources: _, resources: _, ports: _, created: _, modified: _,
         reason: _, previous: _, replacements: _, fence: _, run: _,
     } = alloc;
     lost_at.iter_mut().chain(passing_since).chain([awaited_since]).for_each(|time| visit(Timer, time));
-    first_crash_at.iter_mut().for_each(|time| visit(Timer, time));
+    first_crash_at.iter_mut().chain(first_ran_at).for_each(|time| visit(Timer, time));
     observation.iter_mut().for_each(|observation| visit(Record, &mut observation.since));
     running_since.iter_mut().chain(ended_at).chain([created_at]).for_each(|time| visit(Record, time));
     for task in Arc::make_mut(tasks) {

@@ -34,14 +34,7 @@ impl State {
     ) -> Deployment {
         let previous = record.current();
         if origin == Origin::Scale && !previous.deployment.is_successful() {
-            let mut deployment = previous.deployment.clone();
-            if !deployment.is_gated() && deployment.may_succeed() {
-                // The new count may remove the cause of a failure or a wait.
-                deployment.phase = Phase::Ungated;
-                deployment.resumed_at = self.now;
-                deployment.ended_at = None;
-            }
-            return deployment;
+            return previous.deployment.after_scaling(self.now);
         }
         let mut deployment = next.deployment.clone();
         deployment.rollback_of = (origin == Origin::Rollback).then_some(previous.version);
@@ -182,6 +175,16 @@ fn inherit_downtime(
 }
 
 impl Deployment {
+    /// Returns this unfinished deployment as that of a version which changes only a count.
+    fn after_scaling(&self, now: proto::time::Timestamp) -> Self {
+        if self.is_gated() || !self.may_succeed() {
+            return self.clone();
+        }
+
+        // The new count may remove the cause of a failure or a wait.
+        Self { phase: Phase::Ungated, resumed_at: now, progress_at: now, ended_at: None, ..self.clone() }
+    }
+
     /// Returns the deployment of a version that has nothing to protect. A batch job is stable at once.
     pub(in crate::state) fn first(is_batch: bool, now: proto::time::Timestamp) -> Self {
         if is_batch {

@@ -20,6 +20,10 @@ impl State {
     /// Updates the deployment after a status report. A new crash of the new version fails it, unless
     /// `on_crash` leaves the crash to the restart policy.
     pub(in crate::state) fn check_report(&mut self, before: &Alloc, after: &Alloc, changes: &mut Changes) {
+        if after.has_failed_by_itself() {
+            self.fail_start(after);
+        }
+
         let Some(record) = self.jobs.get(&after.job) else { return };
         let deployment = &record.current().deployment;
         if deployment.is_successful() {

@@ -38,7 +38,11 @@ impl State {
             RolloutStep::FailRebalance(reason) => self.fail_rebalance(&step.job, &reason, changes),
             RolloutStep::GiveUpRun(run) => self.give_up_overdue_run(&step.job, run, changes),
             RolloutStep::Succeed => self.succeed(&step.job, changes),
-            RolloutStep::FailStart(alloc) => self.fail_start(alloc),
+            RolloutStep::FailStart(alloc) => {
+                if let Some(alloc) = self.allocs.get(alloc).cloned() {
+                    self.fail_start(&alloc);
+                }
+            }
             RolloutStep::Block(blocked) => self.block(&step.job, blocked, changes),
             RolloutStep::Unblock if is_blocked => self.unblock(&step.job, changes),
             RolloutStep::Unblock => {}
@@ -87,10 +91,6 @@ impl State {
             ),
             Blocker::Placement => format!("a copy of {group} cannot be updated, because {cause}"),
             Blocker::Dependency => format!("{group} waits for a dependency, because {cause}"),
-            Blocker::Unplaced => {
-                let wait = self.jobs.get(key).and_then(|record| record.group(&blocked.group)?.wait.as_ref());
-                format!("{group} cannot be placed: {}", wait.map_or(&cause, |wait| &wait.message))
-            }
         }
     }
 

@@ -1,24 +1,37 @@
 //! Records the failure of a deployment that is not health-gated. Unlike other failures, it changes no allocation.
 
-use proto::ids::{AllocId, JobKey};
-use proto::model::{AllocState, RolloutFailure};
+use proto::ids::JobKey;
+use proto::model::{AllocState, Desired, RolloutFailure};
 
 use crate::state::allocs::apply::statuses::{failed_task, last_exit};
 use crate::state::deployment::{OnFailure, Transition};
 use crate::state::{Alloc, Changes, State};
 
+impl Alloc {
+    /// Returns whether the allocation has failed, and neither a stop nor the loss of its node is the cause.
+    #[must_use]
+    pub fn has_failed_by_itself(&self) -> bool {
+        self.state == AllocState::Failed
+            && self.desired == Desired::Run
+            && !self.lost
+            && !self.is_fenced_off()
+    }
+}
+
 impl State {
-    pub(super) fn fail_start(&mut self, id: AllocId) {
-        let Some(alloc) = self.allocs.get(id).cloned() else { return };
+    pub(super) fn fail_start(&mut self, alloc: &Alloc) {
         let Some(record) = self.jobs.get(&alloc.job) else { return };
         let Some(spec) = record.spec(&alloc.group) else { return };
-        if record.current().deployment.is_gated() {
+        if !record.current().is_judged_by(alloc) {
             return;
         }
 
-        let limit =
-            if alloc.has_started() { spec.update.healthy_deadline } else { spec.update.progress_deadline };
-        let failure = self.crash_failure(&alloc).unwrap_or_else(|| self.deadline_failure(&alloc, limit));
+        let limit = if alloc.first_ran_at.is_some() {
+            spec.update.healthy_deadline
+        } else {
+            spec.update.progress_deadline
+        };
+        let failure = self.crash_failure(alloc).unwrap_or_else(|| self.deadline_failure(alloc, limit));
         self.transition(&alloc.job, Transition::Fail(failure, OnFailure::Halt));
     }
 
@@ -34,7 +47,7 @@ impl State {
         Some(self.exit_failure(alloc, task, exit))
     }
 
-    /// Forgets the failure and restarts the deadlines, so that a repeated submission gets an outcome of its own.
+    /// Forgets the failure and restarts the deadlines, so that a new attempt by a user gets an outcome of its own.
     pub(in crate::state) fn retry_ungated(&mut self, key: &JobKey, changes: &mut Changes) {
         if self.jobs.get(key).is_some_and(|record| record.current().deployment.is_retrying()) {
             self.transition(key, Transition::Resume);

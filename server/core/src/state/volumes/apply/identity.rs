@@ -96,6 +96,7 @@ impl State {
         changes: &mut Changes,
     ) {
         let selected: Vec<Alloc> = self.allocs_of(key).filter(|alloc| is_selected(alloc)).cloned().collect();
+        self.retry_ungated(key, changes);
         for alloc in selected.iter().filter(|alloc| alloc.is_active()) {
             self.request_stop(alloc.id, StopReason::Restarted, changes);
         }
