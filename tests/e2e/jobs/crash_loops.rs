@@ -42,16 +42,12 @@ fn hundred_crash_loops_respect_delays_and_disturb_nothing() {
     cluster.start_agent(0);
     loops.wait_for_starts(3);
 
-    let (before, begin) = (memory_of_node(&cluster), loops.starts());
-    until(TIMEOUT, "the tasks keep restarting", || {
-        let extra = loops.starts() - begin;
-        if extra >= STARTS { Ok(()) } else { Err(extra.to_string()) }
-    });
-    let after = memory_of_node(&cluster);
-    assert!(
-        before > 0 && after < before + MAX_MEMORY_GROWTH,
-        "{before} bytes became {after} in {STARTS} starts"
-    );
+    // A new agent's memory grows for a while and then levels off, whereas a leak grows in every round.
+    let mut growth = memory_growth(&cluster, &loops);
+    if growth >= MAX_MEMORY_GROWTH {
+        growth = memory_growth(&cluster, &loops);
+    }
+    assert!(growth < MAX_MEMORY_GROWTH, "the memory grew by {growth} bytes in {STARTS} starts");
 
     // Stop one job mid-loop. Then create the gate file, which makes the other jobs stay up.
     assert_eq!(cluster.run(&["stop", "loops-0"]).code, 0);
@@ -93,6 +89,19 @@ fn attempts(status: &Value, index: usize) -> usize {
     let attempt = allocs.next().and_then(|alloc| alloc["tasks"][0]["attempt"].as_u64());
     assert!(allocs.next().is_none(), "slot {index} must not be replaced: {status}");
     usize::try_from(attempt.expect("the task has started")).expect("a count")
+}
+
+/// Waits for [`STARTS`] more starts, and returns the bytes by which the node's memory has grown.
+fn memory_growth(cluster: &Cluster, loops: &Loops) -> u64 {
+    let before = memory_of_node(cluster);
+    let begin = loops.starts();
+    assert!(before > 0, "the agent must be running");
+
+    until(TIMEOUT, "the tasks keep restarting", || {
+        let extra = loops.starts() - begin;
+        if extra >= STARTS { Ok(()) } else { Err(extra.to_string()) }
+    });
+    memory_of_node(cluster).saturating_sub(before)
 }
 
 /// Returns the memory of the agent and its executor processes, excluding tasks. Takes the minimum of several
