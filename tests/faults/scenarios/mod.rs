@@ -4,6 +4,7 @@ mod agent_cut_off;
 mod bootstrap;
 mod clock_jumps;
 mod closed_port;
+mod digests;
 mod disks;
 mod doctor;
 mod frozen;
