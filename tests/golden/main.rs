@@ -417,6 +417,7 @@ fn remaining_commands(history: &mut History) {
     };
     history.apply(27, Kind::ChangeAlerts(Box::new(mute)));
     history.apply_internal(Kind::ReportDuplicate { node, message: Some("a clone was refused".into()) });
+    history.apply_internal(Kind::Watchdog(vec![server_core::state::WatchdogStep::SetStalled(node, true)]));
     history.apply(28, Kind::StopUnknown { node, job: None });
     history.apply_internal(Kind::StepClock { to: Timestamp(history.now - 7000) });
     history.apply_internal(Kind::Tick);

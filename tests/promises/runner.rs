@@ -80,13 +80,3 @@ fn promises_hold_for_scripts_that_found_faults() {
         assert!(findings.violations.is_empty(), "line {}: {:?}\n{script}", at + 1, findings.violations);
     }
 }
-
-#[test]
-#[ignore]
-fn tmp_dump() {
-    let mut out = String::new();
-    for seed in [259, 460, 742, 1384, 1838, 2124, 2235, 2551, 4219, 4652, 4709, 4728] {
-        out += &(serde_json::to_string(&generate::script(seed)).unwrap() + "\n");
-    }
-    std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/promises/regressions.jsonl"), out).unwrap();
-}
