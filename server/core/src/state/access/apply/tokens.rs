@@ -105,7 +105,7 @@ impl State {
         self.written(is_new)
     }
 
-    /// See [`Self::logouts`].
+    /// See `credentials.logouts`.
     #[must_use]
     pub fn is_logged_out(&self, hash: &TokenHash, session: u64) -> bool {
         self.credentials.logouts.get(hash).is_some_and(|ended| {
