@@ -101,6 +101,7 @@ fn retried_task_fails_the_deployment_if_it_is_misconfigured_or_on_its_last_attem
     for (reason, attempt, max_attempts, has_failed) in [
         (start_failed(true), 2, Some(4), true),
         (start_failed(false), 2, Some(4), false),
+        (start_failed(false), 4, Some(4), true),
         (ExitReason::Exit(7), 3, Some(4), false),
         (ExitReason::Exit(7), 4, Some(4), true),
         (ExitReason::Exit(7), 3, None, false),
@@ -123,6 +124,9 @@ fn retried_task_fails_the_deployment_if_it_is_misconfigured_or_on_its_last_attem
         let failed_starts = crate::scheduler::failed_starts(state, cluster.record(), state.now);
         assert_eq!(failed_starts == [alloc.id], has_failed, "{reason:?} {attempt}");
         assert_eq!(cluster.status(1) == DeploymentStatus::Failed, has_failed, "{reason:?} {attempt}");
+        if has_failed {
+            assert_eq!(cause(&cluster), format!("web.0 on n0: {reason}"));
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Records the failure of a deployment that is not health-gated. Unlike other failures, it changes no allocation.
 
 use proto::ids::JobKey;
-use proto::model::{AllocState, Desired, RolloutFailure};
+use proto::model::{AllocState, Desired, RolloutFailure, TaskPhase};
 
 use crate::state::allocs::apply::statuses::{failed_task, last_exit};
 use crate::state::deployment::{OnFailure, Transition};
@@ -38,8 +38,9 @@ impl State {
     /// Describes the exit that has failed an allocation, or for which it awaits a restart.
     fn crash_failure(&self, alloc: &Alloc) -> Option<RolloutFailure> {
         if alloc.state != AllocState::Failed {
-            let (task, exit) = alloc.crashes().max_by_key(|(task, _)| task.attempt)?;
-            return Some(self.exit_failure(alloc, task, exit));
+            let waiting = alloc.tasks.iter().filter(|task| matches!(task.phase, TaskPhase::Backoff(_)));
+            let task = waiting.max_by_key(|task| task.attempt)?;
+            return Some(self.exit_failure(alloc, task, task.last_exit.as_ref()?));
         }
 
         let (name, exit) = failed_task(alloc).or_else(|| last_exit(alloc))?;
