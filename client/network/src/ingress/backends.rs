@@ -169,7 +169,7 @@ impl Backends {
         }
     }
 
-    /// Records why a request has failed for good, and returns the status for its client.
+    /// Records why a request has failed after its last attempt, and returns the status for its client.
     fn report_failure(
         &self,
         route: &ActiveRoute,
