@@ -143,7 +143,7 @@ pub fn replace(to: &File, from: Option<&File>) -> io::Result<()> {
 }
 
 /// Opens a directory, and fails at a symbolic link that a task has put into its path.
-fn open(path: &Path) -> io::Result<File> {
+pub(super) fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut dir = rustix::fs::open("/", flags | OFlags::PATH, Mode::empty())?;
     for name in path.iter().skip(1) {

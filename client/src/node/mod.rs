@@ -4,6 +4,7 @@
 
 pub mod conditions;
 pub mod data_mark;
+pub mod data_watch;
 pub mod disk_usage;
 pub mod external_services;
 pub mod fingerprint;

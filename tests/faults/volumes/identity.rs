@@ -110,6 +110,27 @@ fn loss_of_old_files_under_a_running_task_is_reported() {
 }
 
 #[test]
+fn loss_is_reported_although_the_task_goes_on_with_new_files() {
+    let cluster = &start(1, |_| {});
+    let losses = [
+        ("notes", "rm notes/db; touch notes/db", "was emptied"),
+        ("pages", "mv pages old; mkdir pages; touch pages/db", "was deleted or replaced"),
+    ];
+
+    for (name, loss, report) in losses {
+        let volume = format!("path: /srv/{name}, create: true");
+        cluster.deploy(&[job(name, "touch -d yesterday /mnt/db; sleep 999", &volume, "")]);
+        let is_settled = format!("getfattr -d -m flag {name} | grep -q settled");
+        cluster.on_disk(0, &format!("timeout 60 sh -c 'until {is_settled}; do sleep 0.1; done'; {loss}"));
+
+        cluster.wait_output(
+            &["alert", "list", "--json"],
+            &[&format!("/srv/{name} {report} while its task ran")],
+        );
+    }
+}
+
+#[test]
 fn directory_that_two_nodes_share_is_never_taken_for_a_copy() {
     let cluster = &start(2, |cluster| {
         let shared = cluster.disk(0);

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use proto::model::{DataFlag, DataIds, JobType, Volume, VolumeSource};
 
 use super::alloc::{Alloc, Message};
 use super::view::View;
+use crate::node::data_watch::DataWatch;
 use crate::node::problems::Problem;
 use crate::runner::tasks::data::{self, Marked, Marking};
 use crate::runner::tasks::perform::{self, attempt_id};
@@ -17,13 +19,16 @@ const MARK_WAIT: Duration = Duration::from_secs(1);
 
 /// The first and the longest interval at which the volumes are marked again. A new database creates its files early.
 const FIRST_MARK_DELAY: Duration = Duration::from_secs(1);
-const MAX_MARK_DELAY: Duration = Duration::from_secs(256);
+const MAX_MARK_DELAY: Duration = Duration::from_secs(64);
+
+/// The watches of the latest marking, which may finish in the background.
+pub(super) type DataWatches = Arc<Mutex<Vec<DataWatch>>>;
 
 impl Alloc {
     /// Marks the volumes of running tasks, and schedules the next time.
     pub(super) async fn mark_data_again(&mut self, attempts: u32, delay: Duration) {
         // A later start has its own schedule.
-        if attempts == self.attempts() && self.record.tasks.values().any(|task| task.pid != 0) {
+        if attempts == self.attempts() && self.has_running_task() {
             self.mark_data(false).await;
             self.schedule_marks(MAX_MARK_DELAY.min(delay * 2));
             self.apply_events(Vec::new()).await;
@@ -36,6 +41,10 @@ impl Alloc {
         self.in_background(tokio::time::sleep(delay).then(async move |()| inbox.send(message).await));
     }
 
+    fn has_running_task(&self) -> bool {
+        self.record.tasks.values().any(|task| task.pid != 0)
+    }
+
     fn attempts(&self) -> u32 {
         self.record.tasks.values().map(|task| task.attempt).fold(0, u32::wrapping_add)
     }
@@ -43,6 +52,11 @@ impl Alloc {
     /// Marks the volumes after a task has started, while it runs, and after its exit.
     pub(super) async fn mark_data(&mut self, is_start: bool) {
         self.note_kept_volumes();
+        if !self.has_running_task() {
+            // A restore may empty the volumes from now on.
+            self.data_watches = DataWatches::default();
+        }
+
         let markings = self.markings(is_start);
         // Without servers, no command could accept replaced data.
         if markings.is_empty() || self.spec.uid.is_none() {
@@ -53,20 +67,18 @@ impl Alloc {
             self.schedule_marks(FIRST_MARK_DELAY);
         }
 
-        let (tasks, spec) = (self.shared.tasks.clone(), self.spec.clone());
+        let tasks = self.shared.tasks.clone();
+        let spec = self.spec.clone();
+        let current_watches = self.data_watches.clone();
         let conditions = tasks.conditions.of(self.record.id);
         let mut marked = Box::pin(async move {
             let mut ids = DataIds::new();
+            let mut watches = Vec::new();
             for marking in markings {
                 let name = marking.volume.source.name().to_owned();
-                match data::mark(&tasks, &spec, marking).await {
-                    Ok(Marked { id, was_emptied }) => {
-                        if was_emptied {
-                            let message = format!(
-                                "volume {name} was emptied while its task ran; restore a backup unless that was intended"
-                            );
-                            conditions.raise("volume data", Problem::one_time(message));
-                        }
+                match data::mark(&tasks, &spec, marking, conditions.clone()).await {
+                    Ok(Marked { id, watch }) => {
+                        watches.extend(watch);
                         ids.extend(id.map(|id| (name, id)));
                     }
                     // Only the flag is outdated, and the next start verifies the volume.
@@ -78,6 +90,8 @@ impl Alloc {
                     }
                 }
             }
+
+            *current_watches.lock() = watches;
             ids
         });
 
@@ -92,7 +106,7 @@ impl Alloc {
 
     fn markings(&self, is_start: bool) -> Vec<Marking> {
         let group = &self.spec.group;
-        let is_in_use = self.record.tasks.values().any(|task| task.pid != 0);
+        let is_in_use = self.has_running_task();
         // Programs on the host often collect the output of a batch job, and leave its directory empty.
         let keeps_files =
             matches!(group.kind, JobType::Service | JobType::System) && self.spec.one_off.is_none();

@@ -10,6 +10,8 @@ use super::perform::Context;
 use super::volumes::{VolumePolicy, permitted};
 use crate::drivers::docker::volume_data::Storage;
 use crate::node::data_mark;
+use crate::node::data_watch::DataWatch;
+use crate::node::problems::{Conditions, Problem};
 
 /// A volume, and the flag that it gets.
 pub struct Marking {
@@ -23,8 +25,8 @@ pub struct Marking {
 #[derive(Default)]
 pub struct Marked {
     pub id: Option<DataId>,
-    /// Whether the volume has lost all its files under a task, and no refused start reports that yet.
-    pub was_emptied: bool,
+    /// Reports the loss of all files until it is dropped. A volume that its task may empty has none.
+    pub watch: Option<DataWatch>,
 }
 
 /// Where the data of a volume is on this node. All methods block on the disk.
@@ -123,32 +125,57 @@ pub async fn verify(context: &Context, spec: &Spec, task: &str) -> Result<(), Ex
     Ok(())
 }
 
-/// Marks a volume of an allocation. Data that has replaced the allocation's stays as it is.
+/// Marks a volume of an allocation. Data that has replaced the allocation's stays as it is. A loss under a running task
+/// is raised in `conditions`, because no refused start reports it yet.
 ///
 /// # Errors
 /// If Docker or the disk fails.
-pub async fn mark(context: &Context, spec: &Spec, marking: Marking) -> io::Result<Marked> {
-    let Marking { volume, flag, is_in_use } = marking;
-    let expected = spec.data.get(volume.source.name()).copied();
-    let is_own = move |found: DataState| {
-        found.content != DataContent::Missing && expected.is_none_or(|expected| expected.matches(found.id))
+pub async fn mark(
+    context: &Context,
+    spec: &Spec,
+    marking: Marking,
+    conditions: Conditions,
+) -> io::Result<Marked> {
+    let Marking { volume, mut flag, is_in_use } = marking;
+    let name = volume.source.name().to_owned();
+    let expected = spec.data.get(&name).copied();
+    let watcher = context.data_watcher.clone();
+
+    let report_loss = move |how: &str| {
+        let message =
+            format!("volume {name} was {how} while its task ran; restore a backup unless that was intended");
+        conditions.raise("volume data", Problem::one_time(message));
     };
 
     let mark = move |location: &Location| {
-        let Some(found) = location.examine()?.filter(|found| is_own(*found)) else {
+        let Some(found) = location.examine()? else { return Ok(Marked::default()) };
+
+        let is_replaced = expected.is_some_and(|expected| !expected.matches(found.id));
+        if is_replaced && is_in_use {
+            report_loss("deleted or replaced");
+        }
+        if is_replaced || found.content == DataContent::Missing {
             return Ok(Marked::default());
-        };
+        }
 
         let had_files =
             found.flag == Some(DataFlag::Settled) || (is_in_use && found.flag == Some(DataFlag::Filled));
-        let was_emptied = had_files && found.content == DataContent::Empty;
+        if had_files && found.content == DataContent::Empty {
+            report_loss("emptied");
+        }
 
-        let flag = if flag.is_some() && is_in_use && found.has_data() {
-            location.path().and_then(|path| data_mark::flag_in_use(&path).ok()?)
-        } else {
-            flag
-        };
-        Ok(Marked { id: location.mark(flag)?.map(|marked| marked.id), was_emptied })
+        let mut watch = None;
+        if flag.is_some() && is_in_use && found.has_data() {
+            let path = location.path();
+            flag = path.as_ref().and_then(|path| data_mark::flag_in_use(path).ok()?);
+            if let Some(path) = path
+                && flag.is_some()
+            {
+                // Without a watch, the next marking still finds a volume that stays empty.
+                watch = watcher.watch(&path, move || report_loss("emptied")).ok();
+            }
+        }
+        Ok(Marked { id: location.mark(flag)?.map(|marked| marked.id), watch })
     };
     with_location(context, spec, &volume, mark).await
 }

@@ -32,6 +32,7 @@ use crate::drivers::{
 };
 use crate::names::LocalAllocs;
 use crate::names::catalog::SharedCatalog;
+use crate::node::data_watch::DataWatcher;
 use crate::node::disk_usage::DiskUsage;
 use crate::node::limits::Limits;
 use crate::node::problems::{Conditions, Problem};
@@ -58,6 +59,7 @@ pub struct Context {
     pub unrecorded_traffic: network::tables::UnreportedTraffic,
     pub limits: Limits,
     pub conditions: Conditions,
+    pub data_watcher: DataWatcher,
     /// The allocations whose secrets this agent process has received, even if it could not store them.
     pub secrets_received: watch::Sender<BTreeSet<AllocId>>,
     /// The one-off tasks that may still run.
@@ -92,6 +94,7 @@ impl Context {
             unrecorded_traffic: Default::default(),
             limits,
             conditions,
+            data_watcher: DataWatcher::default(),
             secrets_received,
             one_offs,
             cleanups,
