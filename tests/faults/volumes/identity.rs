@@ -48,6 +48,24 @@ fn pruned_docker_volume_is_not_replaced_with_an_empty_one() {
 }
 
 #[test]
+fn short_task_on_a_slow_disk_leaves_the_identity_of_its_data() {
+    let cluster = &start(1, |cluster| {
+        cluster.on_disk(0, "truncate -s 16M image; mkfs.ext4 -q image; mkdir slow; mount -o loop image slow");
+    });
+    cluster.on_disk(0, "mkdir -m 777 slow/data; touch slow/data/rows; fsfreeze -f slow");
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.on_disk(0, "sleep 8; fsfreeze -u slow"));
+        cluster.submit(&job("report", "true", "path: /srv/slow/data", "type: batch"));
+    });
+    cluster.wait_output(&["status", "report"], &["complete"]);
+
+    cluster.on_disk(0, "rm -r slow/data; mkdir -m 777 slow/data");
+    cluster.run(&["restart", "--detach", "report"]);
+    cluster.wait_output(&["why", "report"], &["was emptied or replaced"]);
+}
+
+#[test]
 fn replaced_directory_blocks_the_start_until_it_is_back_or_accepted() {
     let mut cluster = start(1, |_| {});
     cluster.deploy(&[wiki()]);

@@ -16,6 +16,8 @@ use crate::runner::tasks::perform::{self, attempt_id};
 
 /// How long the report of a start or an exit waits for the marks. A slow disk or Docker must not hold up the actor.
 const MARK_WAIT: Duration = Duration::from_secs(1);
+/// The wait after the last exit, if a volume has no identity yet. The servers accept none after the final report.
+const LAST_MARK_WAIT: Duration = Duration::from_secs(30);
 
 /// The first and the longest interval at which the volumes are marked again. A new database creates its files early.
 const FIRST_MARK_DELAY: Duration = Duration::from_secs(1);
@@ -67,6 +69,10 @@ impl Alloc {
             self.schedule_marks(FIRST_MARK_DELAY);
         }
 
+        let is_new = |marking: &Marking| !self.spec.data.contains_key(marking.volume.source.name());
+        let is_last_chance = !self.has_running_task() && markings.iter().any(is_new);
+        let wait = if is_last_chance { LAST_MARK_WAIT } else { MARK_WAIT };
+
         let tasks = self.shared.tasks.clone();
         let spec = self.spec.clone();
         let current_watches = self.data_watches.clone();
@@ -95,7 +101,7 @@ impl Alloc {
             ids
         });
 
-        match tokio::time::timeout(MARK_WAIT, &mut marked).await {
+        match tokio::time::timeout(wait, &mut marked).await {
             Ok(ids) => self.add_data(ids),
             Err(_) => {
                 let inbox = self.sender.clone();
