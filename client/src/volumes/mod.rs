@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf as _, Bytes};
 use pki::tls::{Credentials, PeerTls};
 use proto::model::{Permission, Volume};
+use proto::units::show_duration;
 use proto::volumes::{Input, Operation, Reply, Request};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::time::timeout;
@@ -33,6 +34,8 @@ use crate::runner::tasks::perform::Context;
 const CHUNK_BYTES: usize = 64 << 10;
 /// How long a writer waits for an earlier one, whose leader may have died without closing the connection.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long Docker may take to describe or create a volume, or to list its containers.
+const DOCKER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request for sizes waits for a measurement.
 const MEASURE_WAIT: Duration = Duration::from_millis(1500);
 /// A size is reused for this many times as long as it took to measure.
@@ -251,7 +254,7 @@ impl Work {
     }
 
     fn location(&self, volume: &Volume) -> io::Result<Location> {
-        self.wait(Location::find(&self.node.tasks, &self.request.namespace, volume))
+        self.wait_for_docker(Location::find(&self.node.tasks, &self.request.namespace, volume))
     }
 
     /// Returns the setting that privileged files would need, or `None` if the namespace has it.
@@ -303,6 +306,15 @@ impl Work {
     fn wait<T>(&self, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         let result = self.runtime.block_on(self.cancel.run_until_cancelled(future));
         result.unwrap_or_else(|| Err(io::Error::other("the operation was canceled")))
+    }
+
+    /// Like [`Self::wait`], within [`DOCKER_TIMEOUT`].
+    fn wait_for_docker<T>(&self, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let hangs = |_| {
+            let limit = show_duration(DOCKER_TIMEOUT);
+            io::Error::other(format!("Docker did not respond in {limit}; check it with `docker info` there"))
+        };
+        self.wait(async { timeout(DOCKER_TIMEOUT, future).await.map_err(hangs)? })
     }
 
     fn reply(&self, reply: Reply) -> io::Result<()> {

@@ -62,7 +62,7 @@ impl Work {
             VolumeSource::Docker(_) => {
                 let docker = self.docker()?;
                 let find = docker.find(volume, &self.request.namespace, self.settings.users.allow_root);
-                let found = self.wait(find).map_err(at(name))?;
+                let found = self.wait_for_docker(find).map_err(at(name))?;
                 labels = found.labels;
                 if !found.is_bind {
                     return Ok(Place { path: found.path, labels });
@@ -143,7 +143,7 @@ impl Work {
         if volume.is_docker() {
             // This checks the permissions before anything is created.
             self.locate(volume)?;
-            self.wait(self.docker()?.create(volume, labels, &self.request.namespace))
+            self.wait_for_docker(self.docker()?.create(volume, labels, &self.request.namespace))
                 .map_err(at(volume.source.name()))?;
         }
 
@@ -227,11 +227,11 @@ impl Work {
         Ok(accesses)
     }
 
-    /// Finds none if Docker does not answer.
+    /// Finds none if Docker is stopped, and fails if it hangs.
     fn accesses_of_foreign_containers(&self) -> io::Result<Vec<WriteAccess>> {
         let mut accesses = Vec::new();
         if let Some(docker) = self.node.tasks.driver.containers().foreign_containers() {
-            let containers = self.wait(async {
+            let containers = self.wait_for_docker(async {
                 docker.possibly_running().await.map_err(|error| {
                     io::Error::other(format!(
                         "cannot find out whether a container uses the data: {}",

@@ -1,6 +1,7 @@
 //! Relays an export or an import between a client and an agent, and keeps the job away from the volume meanwhile.
 
 use std::slice::from_ref;
+use std::time::Duration;
 
 use proto::error::{Error, Kind};
 use proto::model::{DataIds, Volume};
@@ -15,6 +16,8 @@ use crate::sessions::ExecChannels;
 
 /// The messages that can wait in each direction between the client and the relay.
 const QUEUED: usize = 4;
+/// A step that takes longer is announced to the client.
+const NOTICE_DELAY: Duration = Duration::from_secs(3);
 
 /// The streams of the client's `Exec` call.
 struct Client {
@@ -26,6 +29,25 @@ impl Client {
     async fn send(&self, kind: exec_output::Kind) {
         // The operation must reach its end even if the client has disconnected.
         self.output.send(v1::ExecOutput { kind: Some(kind) }).await.ok();
+    }
+
+    /// Runs work that changes nothing, unless the client disconnects first.
+    async fn while_connected<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        tokio::select! {
+            result = work => result,
+            () = self.output.closed() => Err(Error::unavailable("the client disconnected")),
+        }
+    }
+
+    /// Runs `work`, and sends the notice if it is slow.
+    async fn with_notice<T>(&self, notice: String, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        if let Ok(result) = tokio::time::timeout(NOTICE_DELAY, &mut work).await {
+            return result;
+        }
+
+        self.send(exec_output::Kind::Notice(notice)).await;
+        work.await
     }
 }
 
@@ -72,12 +94,7 @@ impl Driver {
             }
             Ok(())
         };
-        let work = async {
-            tokio::select! {
-                result = relay => result,
-                () = client.output.closed() => Err(Error::unavailable("the client disconnected")),
-            }
-        };
+        let work = client.while_connected(relay);
 
         if !stop {
             return work.await;
@@ -135,7 +152,11 @@ impl Driver {
     async fn fill(&self, volume: &Volume, replace: bool, client: &mut Client) -> Result<(), Error> {
         let name = volume.source.name();
         let node = self.transfer.to;
-        let found: Vec<Inspection> = self.agents.ask(node, from_ref(volume), Operation::Inspect).await?;
+
+        // The job cannot start during the transfer, so a hung disk must not keep it open after Ctrl-C.
+        let inspect = self.unless_interrupted(self.agents.ask(node, from_ref(volume), Operation::Inspect));
+        let notice = format!("waiting for {} to inspect {name}", self.agents.name(node));
+        let found: Vec<Inspection> = client.with_notice(notice, client.while_connected(inspect)).await?;
         if !replace && found.iter().any(|inspection| inspection.has_data) {
             let message = format!("{name} on {} is not empty", self.agents.name(node));
             return Err(Error::refused(message).hint("pass `--replace` to replace its data"));

@@ -66,6 +66,27 @@ fn short_task_on_a_slow_disk_leaves_the_identity_of_its_data() {
 }
 
 #[test]
+fn hung_docker_fails_an_import_and_the_data_stays() {
+    let cluster = &start(1, |cluster| cluster.start_docker(&[0]));
+    let script = "trap exit TERM; echo row >>/data/rows; sleep 999 & wait";
+    let db = format!("name: db\nimage: {IMAGE}\nargs: [sh, -c, '{script}']\nvolumes: ['data:/data']");
+    cluster.deploy(&[db, wiki()]);
+    ok(cluster, "stop --wait db");
+    ok(cluster, "stop --wait wiki");
+
+    let docker = cluster.hosts[0].docker();
+    docker.freeze();
+    refused(cluster, "volume import db --replace", "Docker did not respond in 15s");
+    // A container could be using this directory.
+    refused(cluster, "volume import wiki --replace", "cannot find out whether a container uses the data");
+
+    docker.kill();
+    docker.ensure_running();
+    ok(cluster, "start db");
+    assert_eq!(ok(cluster, "exec db -- cat /data/rows"), "row\nrow\n");
+}
+
+#[test]
 fn replaced_directory_blocks_the_start_until_it_is_back_or_accepted() {
     let mut cluster = start(1, |_| {});
     cluster.deploy(&[wiki()]);
