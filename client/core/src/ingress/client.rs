@@ -38,6 +38,12 @@ pub fn limit_key(address: IpAddr) -> IpAddr {
     IpNet::new(address, 64).map_or(address, |network| network.network())
 }
 
+/// Returns the address under which a client counts for the health of a route. An IPv6 subscriber often has a /56.
+#[must_use]
+pub fn visitor_key(address: IpAddr) -> IpAddr {
+    IpNet::new(address, 56).map_or(address, |network| network.network())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

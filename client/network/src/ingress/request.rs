@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::ingress::client::{contains, limit_key};
+use client_core::ingress::client::{contains, limit_key, visitor_key};
 use client_core::ingress::matching::{NoMatch, forwarded_target};
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{self, HeaderValue};
@@ -192,7 +192,7 @@ fn backend_protocol(route: &ActiveRoute, head: &Parts) -> Result<Protocol, Statu
 fn visitor(head: &Parts, body: &Upload, origin: &Origin, protocol: Protocol) -> Visitor {
     let is_long_upload = body.size_hint().exact().is_none_or(|bytes| bytes > BUFFER_BYTES as u64);
     Visitor {
-        client: limit_key(origin.client),
+        client: visitor_key(origin.client),
         method: head.method.clone(),
         url: head.uri.path_and_query().cloned(),
         is_page: head.method == Method::GET && protocol == Protocol::Http1 && head.uri.query().is_none(),

@@ -3,6 +3,7 @@
 //! A visitor's failed request only makes a copy a suspect. A fault is confirmed by the ingress's own requests, the *probes*,
 //! or by the failures of several clients.
 
+mod broken_urls;
 mod pages;
 mod requests;
 mod stalls;
@@ -19,6 +20,7 @@ use proto::ids::AllocId;
 use proto::ingress::{CopyState, Verdict};
 use proto::time::BootTime;
 
+use self::broken_urls::BrokenUrls;
 use self::pages::{ENOUGH_ANSWERS, Pages, Slowest};
 use self::requests::Recent;
 use self::stalls::Stalls;
@@ -91,6 +93,7 @@ pub struct RouteHealth {
     slowest: Slowest,
     working_urls: Recent,
     working_endpoints: Recent,
+    broken_urls: BrokenUrls,
     answers: u32,
     suspicions: u32,
     last_fault: Option<BootTime>,
@@ -188,6 +191,7 @@ impl RouteHealth {
             slowest: Slowest::default(),
             working_urls: Recent::default(),
             working_endpoints: Recent::default(),
+            broken_urls: BrokenUrls::default(),
             answers: 0,
             suspicions: 0,
             last_fault: None,
@@ -247,21 +251,29 @@ impl RouteHealth {
             }
         };
 
-        // The failures of a confirmed fault would outlast it in the sample.
-        if let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id))
-            && copy.fault.is_none()
-        {
-            // Neither a probe nor another client can confirm that a route's only client has lost a URL.
-            let is_trusted = !visit.is_page
-                && self.pages.clients.is_only(visit.client)
-                && self.working_urls.contains(visit.exact());
-            copy.visitors.record(visit, has_failed, is_trusted, now);
-
-            if has_failed && self.working_endpoints.contains(visit.endpoint()) {
-                copy.visitors.has_lost_endpoint = true;
-            }
-        }
+        self.add_to_sample(visit, has_failed, now);
         has_failed
+    }
+
+    fn add_to_sample(&mut self, visit: Visit<'_>, has_failed: bool, now: BootTime) {
+        let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id)) else { return };
+        // The failures of a confirmed fault would outlast it in the sample.
+        if copy.fault.is_some() {
+            return;
+        }
+
+        let has_url_worked = || self.working_urls.contains(visit.exact());
+        if has_failed {
+            let has_endpoint_worked = self.working_endpoints.contains(visit.endpoint());
+            if !has_url_worked() && !self.broken_urls.record(visit, has_endpoint_worked, now) {
+                return;
+            }
+            copy.visitors.has_lost_endpoint |= has_endpoint_worked;
+        }
+
+        // Neither a probe nor another client can confirm that a route's only client has lost a URL.
+        let is_trusted = !visit.is_page && self.pages.clients.is_only(visit.client) && has_url_worked();
+        copy.visitors.record(visit, has_failed, is_trusted, now);
     }
 
     fn record_answer(&mut self, visit: Visit<'_>, status: u16, latency: Duration, now: BootTime) {
@@ -270,8 +282,11 @@ impl RouteHealth {
         copy.has_failed_last_visit = false;
 
         self.answers = self.answers.saturating_add(1);
-        if self.answers == ENOUGH_ANSWERS {
-            // Finds out, before any fault, whether the route's own path works.
+        // Finds out, before any fault, whether the route's own path works. It may still be warming up, so this is
+        // repeated whenever the number of answers has doubled.
+        let has_doubled =
+            self.answers.is_multiple_of(ENOUGH_ANSWERS) && (self.answers / ENOUGH_ANSWERS).is_power_of_two();
+        if has_doubled && !self.pages.choose(false).answers_probes {
             copy.suspect(LOWEST_SCORE);
         }
         if is_typical {

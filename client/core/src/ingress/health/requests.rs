@@ -15,6 +15,11 @@ impl Visit<'_> {
         Key(hasher.finish())
     }
 
+    /// Returns whether other URLs can have the same endpoint.
+    pub(super) fn has_parameters(&self) -> bool {
+        self.url.bytes().any(|byte| byte.is_ascii_digit() || byte == b'?')
+    }
+
     /// Identifies the requests that probably run the same code. It omits the path segments with a digit and the values of
     /// the query, so `/item/7?page=1` and `/item/8?page=2` are one endpoint.
     pub(super) fn endpoint(&self) -> Key {

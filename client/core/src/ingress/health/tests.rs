@@ -141,7 +141,7 @@ fn root_that_has_never_worked_is_one_broken_url() {
 
 #[test]
 fn failures_of_several_clients_end_only_with_their_successes() {
-    let (mut site, clients) = (Site::new(None), ["/broken"; 3]);
+    let (mut site, clients) = (Site::new(None), ["/broken"; 11]);
     assert_eq!(site.run(7, &clients, WORKS).pop(), Some(Some(CopyState::Errors)));
     assert_eq!(site.run(900, &[], WORKS).pop(), Some(Some(CopyState::Errors)));
     assert_eq!(site.health.ejected(site.now), [], "the copy is tried again");
@@ -149,6 +149,40 @@ fn failures_of_several_clients_end_only_with_their_successes() {
     site.run(7, &clients, WORKS);
     assert_eq!(site.run(60, &["/"; 3], WORKS).pop(), Some(Some(CopyState::Errors)), "`/` has never failed");
     assert_eq!(site.run(7, &clients, |_, _| Some(200)).pop(), Some(None));
+}
+
+#[test]
+fn url_that_has_never_worked_is_no_fault_for_ten_addresses() {
+    let app: App = |path, _| Some(if matches!(path, "/broken" | "/item/0") { 500 } else { 200 });
+
+    for url in ["/broken", "/item/0"] {
+        let mut site = Site::new(None);
+        site.run(5, &["/", "/item/1"], app);
+        assert_eq!(site.run(600, &[url; 10], app).into_iter().flatten().next(), None, "{url}");
+        assert_eq!(site.health.ejected(site.now), []);
+    }
+}
+
+#[test]
+fn three_clients_suffice_for_a_url_that_has_worked_or_for_several_endpoints() {
+    let only_root: App = |path, _| Some(if path == "/" { 404 } else { 503 });
+
+    let mut site = Site::new(None);
+    site.run(1, &["/pay?x"], WORKS);
+    assert_eq!(site.run(7, &["/pay?x"; 3], only_root).pop(), Some(Some(CopyState::Errors)));
+
+    let mut site = Site::new(None);
+    assert_eq!(site.run(7, &["/a", "/b", "/c"], only_root).pop(), Some(Some(CopyState::Errors)));
+}
+
+#[test]
+fn root_that_failed_while_the_site_warmed_up_is_probed_again() {
+    let clients = ["/api?x", "/api?y"];
+    let mut site = Site::new(None);
+    site.run(5, &clients, |path, _| Some(if path == "/" { 503 } else { 200 }));
+    site.run(10, &clients, WORKS);
+
+    assert_eq!(site.run(10, &clients, |_, _| Some(503)).pop(), Some(Some(CopyState::Errors)));
 }
 
 #[test]

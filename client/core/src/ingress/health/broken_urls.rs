@@ -1,0 +1,63 @@
+//! Keeps a broken URL from deciding the health of a copy, even if its visitor has several addresses.
+//!
+//! Most sites have a URL that always fails, and anybody can call it. Such failures are no change in the copy. They count only
+//! once they affect so many clients or endpoints that they must be part of the site's normal use.
+
+use core::net::IpAddr;
+use std::time::Duration;
+
+use proto::time::BootTime;
+
+use super::Visit;
+use super::requests::{Key, Recent};
+
+const MAX_CLIENTS: usize = 10;
+const MAX_ENDPOINTS: usize = 2;
+const MEMORY: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Default)]
+pub(super) struct BrokenUrls {
+    urls: Recent,
+    clients: Distinct<IpAddr>,
+    endpoints: Distinct<Key>,
+}
+
+impl BrokenUrls {
+    /// Records the failure of a URL that has never worked. Returns whether it counts against the copy.
+    pub(super) fn record(&mut self, visit: Visit<'_>, has_endpoint_worked: bool, now: BootTime) -> bool {
+        let is_repeated = self.urls.contains(visit.exact());
+        self.urls.add(visit.exact());
+
+        // If `/item/7` has worked, `/item/8` is expected to work too.
+        if has_endpoint_worked && (!is_repeated || !visit.has_parameters()) {
+            return true;
+        }
+
+        let has_many_clients = self.clients.add(visit.client, MAX_CLIENTS, now);
+        let has_many_endpoints = self.endpoints.add(visit.endpoint(), MAX_ENDPOINTS, now);
+        has_many_clients || has_many_endpoints
+    }
+}
+
+/// The latest distinct values within [`MEMORY`], oldest first.
+#[derive(Debug)]
+struct Distinct<T>(Vec<(T, BootTime)>);
+
+impl<T> Default for Distinct<T> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<T: PartialEq> Distinct<T> {
+    /// Returns whether there are now more than `limit` values.
+    fn add(&mut self, value: T, limit: usize, now: BootTime) -> bool {
+        self.0.retain(|(other, at)| *other != value && now.since(*at) < MEMORY);
+        if self.0.len() > limit {
+            self.0.remove(0);
+        }
+
+        self.0.push((value, now));
+        self.0.len() > limit
+    }
+}
