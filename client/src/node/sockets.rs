@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use procfs::net::TcpState;
+use procfs::net::{TcpNetEntry, TcpState};
 use procfs::process::{FDTarget, Process};
 use proto::model::Protocol;
 use rustix::io::Errno;
@@ -119,6 +119,32 @@ pub fn of_task(pid: u32) -> Vec<SocketAddr> {
     all.filter(|it| it.state == TcpState::Listen && inodes.contains(&it.inode))
         .map(|it| it.local_address)
         .collect()
+}
+
+/// Returns whether a task has exactly one client, and has read all its data. A server that handles one connection at a
+/// time is then busy, and keeps nobody waiting. Blocks like [`of_task`].
+#[must_use]
+pub fn serves_only_client(pid: u32, port: u16) -> bool {
+    let Ok(main) = Process::new(pid as i32) else { return false };
+
+    // A container listens on another number than the published one.
+    let mut ports: Vec<u16> = of_task(pid).iter().map(SocketAddr::port).collect();
+    if ports.is_empty() || ports.contains(&port) {
+        ports = vec![port];
+    }
+
+    let is_client = |socket: &TcpNetEntry| match socket.state {
+        TcpState::Established => true,
+        // A health check sends only its FIN, which counts as one byte. A client that gave up has left its request.
+        TcpState::CloseWait => socket.rx_queue > 1,
+        _ => false,
+    };
+    let sockets = [main.tcp(), main.tcp6()].into_iter().flatten().flatten();
+    let clients: Vec<TcpNetEntry> =
+        sockets.filter(|socket| ports.contains(&socket.local_address.port()) && is_client(socket)).collect();
+
+    // A connection gets its inode when it is accepted.
+    matches!(&clients[..], [only] if only.inode != 0 && only.rx_queue == 0)
 }
 
 impl Listener {

@@ -181,7 +181,7 @@ impl CheckRunner {
             (Probe::Http(request), Some(address)) => with_timeout(limit, http::call(&address, request)).await,
             (Probe::Grpc(service), Some(address)) => with_timeout(limit, grpc::call(&address, service)).await,
             (Probe::Tcp, Some(address)) => {
-                target.reactions.check(address, limit, tcp::tolerated_silence(check)).await
+                target.reactions.check(target.pid, address, limit, tcp::tolerated_silence(check)).await
             }
             (Probe::Script(argv), _) => {
                 match script::run(&*self.driver, target, argv.clone(), Background::Kill, limit).await {

@@ -8,10 +8,12 @@ use proto::model::Check;
 use proto::units::show_duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::{Address, CheckOutcome, timed_out};
 use crate::discovery::http::describe_io_error;
+use crate::node::sockets::serves_only_client;
 
 /// The wait for a task that has never reacted. It may ignore its connections by design.
 const FIRST_WAIT: Duration = Duration::from_millis(50);
@@ -31,6 +33,7 @@ pub(super) struct Reactions(Mutex<BTreeMap<u16, Option<Instant>>>);
 impl Reactions {
     pub(super) async fn check(
         &self,
+        pid: u32,
         (host, port): Address,
         limit: Duration,
         tolerated: Duration,
@@ -42,11 +45,17 @@ impl Reactions {
             Err(_) => return timed_out(limit),
         };
 
-        let wait = if self.0.lock().contains_key(&port) { limit } else { FIRST_WAIT };
+        let has_ever_reacted = self.0.lock().contains_key(&port);
+        let wait = if has_ever_reacted { limit } else { FIRST_WAIT };
         let has_reacted = stream.shutdown().await.is_err() || timeout(wait, stream.read_u8()).await.is_ok();
 
+        let mut is_busy = false;
+        if has_ever_reacted && !has_reacted {
+            is_busy = spawn_blocking(move || serves_only_client(pid, port)).await.unwrap_or(false);
+        }
+
         let mut ports = self.0.lock();
-        if has_reacted {
+        if has_reacted || is_busy {
             ports.insert(port, None);
         } else if let Some(silence) = ports.get_mut(&port)
             && silence.get_or_insert(started).elapsed() >= tolerated
@@ -69,7 +78,14 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let check = async |reactions: &Reactions| {
-            reactions.check(("127.0.0.1".into(), port), Duration::from_millis(500), MAX_SILENCE).await
+            reactions
+                .check(
+                    std::process::id(),
+                    ("127.0.0.1".into(), port),
+                    Duration::from_millis(500),
+                    MAX_SILENCE,
+                )
+                .await
         };
 
         let (frozen, passive) = (Reactions::default(), Reactions::default());
@@ -86,5 +102,29 @@ mod tests {
         tokio::time::resume();
         assert!(matches!(check(&frozen).await, CheckOutcome::Failed(_)));
         assert_eq!(check(&passive).await, CheckOutcome::Passed);
+    }
+
+    #[tokio::test]
+    async fn server_that_is_busy_with_one_client_fails_only_if_somebody_waits() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let reactions = Reactions(Mutex::new([(address.port(), None)].into()));
+        let passes = async || {
+            let address = ("127.0.0.1".into(), address.port());
+            let limit = Duration::from_millis(500);
+            reactions.check(std::process::id(), address, limit, Duration::ZERO).await == CheckOutcome::Passed
+        };
+
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let (mut accepted, _) = listener.accept().await.unwrap();
+        assert!(passes().await);
+
+        client.write_u8(1).await.unwrap();
+        assert!(!passes().await, "the request is unread");
+        accepted.read_u8().await.unwrap();
+        assert!(passes().await);
+
+        let _second = TcpStream::connect(address).await.unwrap();
+        assert!(!passes().await, "the second client waits");
     }
 }
