@@ -173,3 +173,29 @@ fn run_with_disconnect_replace_is_placed_again_at_once() {
     let (world, _) = lose_first_run(job);
     assert_eq!((records(&world), world.live("cron").len()), ("-:pending".into(), 2));
 }
+
+#[test]
+fn returning_run_wins_against_its_repetition() {
+    for state in [AllocState::Pending, AllocState::Running] {
+        let mut job = on_request(1);
+        job.groups.values_mut().for_each(|group| group.on_loss = OnLoss::KeepReplacement);
+        let (mut world, original) = lose_first_run(job);
+        let repetition =
+            world.live("cron").into_iter().find(|id| *id != original).expect("a second allocation");
+        if state == AllocState::Running {
+            report(&mut world, repetition, state);
+        }
+
+        reconnect(&mut world, original, AllocState::Running);
+        assert_eq!(
+            world.alloc(repetition).desired,
+            proto::model::Desired::Stop(StopReason::OriginalReturned)
+        );
+
+        report(&mut world, repetition, AllocState::Stopped);
+        assert_eq!((records(&world), world.live("cron")), ("-:running".into(), vec![original]));
+
+        exit_all(&mut world, 0);
+        assert_eq!(records(&world), "-:succeeded");
+    }
+}

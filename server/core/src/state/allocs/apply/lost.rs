@@ -133,7 +133,7 @@ impl State {
 
         let is_ahead = match spec.kind {
             JobType::Service => status.state == AllocState::Running && !replacement.is_passing(),
-            JobType::Batch => original.run.is_none() && original.id < replacement.id,
+            JobType::Batch => original.run == replacement.run && original.id < replacement.id,
             JobType::System | JobType::SysBatch => false,
         };
         // The replacement may have written to a shared volume already.
