@@ -47,8 +47,22 @@ pub(super) fn failing_requests(state: &State, record: &JobRecord, alloc: &Alloc)
         .active_allocs(record, &alloc.group)
         .any(|it| it.healthy && it.observation.is_none() && it.index != alloc.index);
     let kind = if is_covered { AlertKind::CheckFailing } else { AlertKind::RouteFailing };
+
+    // The job stays failing during the probation of a replacement, although its clients may be served again.
+    let next = state
+        .active_allocs(record, &alloc.group)
+        .find(|new| new.healthy && new.observation.is_none() && new.previous == Some(alloc.id))
+        .map(|new| {
+            format!(
+                "; a replacement on {} gets the requests, and takes over if it keeps working",
+                state.node_name(new.node)
+            )
+        })
+        .unwrap_or_default();
+
     Some(JobProblem {
         kind,
+        next,
         ..JobProblem::new(health, Some(observation.since), text).of(alloc, None, "requests")
     })
 }

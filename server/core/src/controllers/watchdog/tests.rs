@@ -8,7 +8,7 @@ use proto::model::{
 
 use super::*;
 use crate::alerts::conditions::{SubjectStatus, evaluate_cluster, node_lost};
-use crate::health::health_interval;
+use crate::health::{group_counts, health_interval, job_health};
 use crate::state::{Alloc, JobRecord, Kind, LinkFault, NO_PROGRESS};
 use crate::testing::{CLUSTER_EPOCH, World, job, node_identity};
 
@@ -93,6 +93,9 @@ fn hanging_copy_stops_only_after_its_replacement_has_worked() {
         cluster.world.alloc(old).is_active()
             && cluster.world.alloc(new).node != cluster.world.alloc(old).node
     );
+    let state = &cluster.world.state;
+    let health = job_health(state, cluster.record(), &group_counts(state, cluster.record()), state.now);
+    assert!(health.message.contains("gets the requests, and takes over"), "{}", health.message);
 
     cluster.run(40, |id| (id == old).then_some(Unanswered));
     assert_eq!(cluster.world.alloc(old).desired, Desired::Stop(StopReason::Unresponsive));
