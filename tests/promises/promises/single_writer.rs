@@ -5,7 +5,7 @@ use proto::view::Health;
 
 use super::{Event, ensure};
 use crate::agents::Copy;
-use crate::job::WEB;
+use crate::job::{GROUPS, WEB};
 use crate::world::World;
 
 pub fn check(world: &World, event: &Event<'_>) -> Result<(), String> {
@@ -26,7 +26,8 @@ pub fn check(world: &World, event: &Event<'_>) -> Result<(), String> {
                 ensure!(!names_remedy && !text.contains("the restore"), "the job still waits: {text}");
             } else if let Some(copy) = writers().find(is_unknown) {
                 ensure!(names_remedy, "the status does not mention {copy}: {text}");
-                let is_empty = writers().all(|copy| is_unknown(&copy)) && status.summary.desired > 0;
+                let is_wanted = status.groups.get(GROUPS[WEB]).is_some_and(|group| group.desired > 0);
+                let is_empty = is_wanted && writers().all(|copy| is_unknown(&copy));
                 ensure!(
                     !is_empty || status.summary.health != Health::Healthy,
                     "the job is healthy with {copy}"
