@@ -1,7 +1,6 @@
 //! `minijob start`: starts a stopped job with its existing definition.
 
 use proto::api::jobs::StartJob;
-use proto::view::Waiting;
 
 use super::run::{FollowArgs, Submitted};
 use super::target;
@@ -44,7 +43,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             status.as_ref().and_then(|it| it.deployment.failure.as_ref().and(it.deployment.fallback));
         // The fallback does not fill the slots that the failed version had taken over.
         let mut waits = status.iter().flat_map(|it| it.groups.values()).filter_map(|it| it.waiting.as_ref());
-        let is_complete = waits.all(Waiting::is_for_own_group);
+        let is_complete = waits.all(|wait| wait.is_for_own_group);
         let started = fallback.filter(|_| is_complete);
         let failed_version = started.map(|fallback| std::mem::replace(&mut written.version, fallback));
         let version = written.version;

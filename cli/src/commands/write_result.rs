@@ -134,6 +134,7 @@ mod tests {
             count: 1,
             message: "2 of 2 nodes lack memory".into(),
             advice: "ask for less".into(),
+            is_for_own_group: false,
         });
         placement.desired = 5;
         assert_eq!(

@@ -157,11 +157,11 @@ pub(super) fn waiting_changes(known: &BTreeMap<String, Waiting>, after: &JobStat
         let subject = group_name(&after.summary.name, name);
         match (&group.waiting, old) {
             // The lines of the other groups show the progress.
-            (Some(waiting), Some(old)) if waiting.is_for_own_group() && old.is_for_own_group() => {}
+            (Some(waiting), Some(old)) if waiting.is_for_own_group && old.is_for_own_group => {}
             (Some(waiting), old) if !old.is_some_and(|old| old.eq_ignoring_advice(waiting)) => {
                 lines.push(waiting_line(&subject, waiting, group.desired));
             }
-            (None, Some(old)) if !old.is_for_own_group() => {
+            (None, Some(old)) if !old.is_for_own_group => {
                 lines.push(Line::new(Tone::Plain, format!("{subject}: no longer waiting")));
             }
             _ => {}

@@ -351,7 +351,7 @@ fn format_next_attempt(task: &TaskView, now: Timestamp) -> String {
 
 /// Formats a waiting reason as `2 of 3 not placed: no node is up`.
 fn format_waiting(waiting: &Waiting, counted: &str) -> String {
-    match waiting.is_for_own_group() {
+    match waiting.is_for_own_group {
         true => waiting.message.clone(),
         false => format!("{counted} not placed: {}", waiting.message()),
     }
@@ -364,7 +364,7 @@ pub fn waiting_line(subject: &str, waiting: &Waiting, desired: u32) -> Line {
 }
 
 fn waiting_tone(waiting: &Waiting) -> Tone {
-    if waiting.is_for_own_group() { Tone::Plain } else { Tone::Warn }
+    if waiting.is_for_own_group { Tone::Plain } else { Tone::Warn }
 }
 
 /// Returns the task's last exit if it was a failure.

@@ -293,6 +293,7 @@ fn plan(changed: bool) -> Plan {
         count: 1,
         message: "2 of 2 nodes lack memory (8GiB requested)".into(),
         advice: "add a node".into(),
+        is_for_own_group: false,
     };
     let candidate = |node: &str, anti_affinity, behind: &str| Candidate {
         node: node.into(),
@@ -373,6 +374,7 @@ fn plan_simulates_the_loss_of_a_node() {
         count: 1,
         message: "the only node lacks memory (8GiB requested)".into(),
         advice: "add a node".into(),
+        is_for_own_group: false,
     };
     let loss = |waiting: Option<Waiting>| LossView {
         nodes: vec!["n1".into()],

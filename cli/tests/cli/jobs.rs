@@ -129,6 +129,7 @@ fn run_explains_a_waiting_job_and_times_out() {
         count: 1,
         message: "1 of 1 nodes lack memory (64GiB requested, at most 8GiB free)".into(),
         advice: String::new(),
+        is_for_own_group: false,
     };
     let mut status = job("web", Health::Waiting, 11, vec![]);
     status.groups.get_mut("web").expect("exists").waiting = Some(waiting.clone());

@@ -188,8 +188,12 @@ fn job_status_shows_allocations_failures_and_wait_reasons() {
     status.summary.down_since = Some(three_minutes_ago());
     let group = status.groups.get_mut("web").expect("exists");
     (group.desired, group.healthy) = (4, 1);
-    group.waiting =
-        Some(Waiting { count: 1, message: "2 of 2 nodes lack memory".into(), advice: String::new() });
+    group.waiting = Some(Waiting {
+        count: 1,
+        message: "2 of 2 nodes lack memory".into(),
+        advice: String::new(),
+        is_for_own_group: false,
+    });
     let server = Server::with_job(vec![status]);
     let ids: Vec<String> =
         (1..=3).map(|id| proto::ids::AllocId(id).to_string().chars().take(8).collect()).collect();

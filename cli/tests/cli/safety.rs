@@ -138,7 +138,12 @@ fn start_after_a_failed_deployment_follows_the_previous_version() {
     assert!(output.code == Some(0) && output.stdout.contains("web: healthy\n"), "{output:?}");
 
     let mut empty = halted(started(Health::Waiting, 11));
-    let waiting = Waiting { count: 1, message: "version 2 has failed".into(), advice: String::new() };
+    let waiting = Waiting {
+        count: 1,
+        message: "version 2 has failed".into(),
+        advice: String::new(),
+        is_for_own_group: false,
+    };
     empty.groups.values_mut().for_each(|group| group.waiting = Some(waiting.clone()));
     let output = Sandbox::new().run_against(&Server::with_job(vec![empty]).url(), &["start", "web"]);
     assert!(output.code == Some(1) && output.stdout.contains("has failed and does not start"), "{output:?}");

@@ -191,12 +191,9 @@ pub struct Waiting {
     /// A suggested fix, including a command to run. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advice: String,
-}
-
-/// Returns whether the message of a [`Waiting`] names only other groups of the same job.
-#[must_use]
-pub fn is_wait_for_own_group(message: &str) -> bool {
-    message.split("; ").all(|part| part.starts_with("waiting for group `") && !part.contains(" of job `"))
+    /// Whether the allocations wait only for other groups of their job, which is part of a normal start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_own_group: bool,
 }
 
 impl Waiting {
@@ -208,12 +205,6 @@ impl Waiting {
         } else {
             format!("{}; {}", self.message, self.advice)
         }
-    }
-
-    /// Returns whether the allocations wait only for other groups of their job, which is part of a normal start.
-    #[must_use]
-    pub fn is_for_own_group(&self) -> bool {
-        is_wait_for_own_group(&self.message)
     }
 
     #[must_use]

@@ -147,7 +147,14 @@ impl World {
     pub(crate) fn wait(&mut self, name: &str, count: u32, reason: &str) {
         let job = JobKey::new("default", name);
         let version = self.state.jobs.get(&job).expect("the job").current().version;
-        let wait = PlanWait { job, version, group: name.to_owned(), count, message: reason.to_owned() };
+        let wait = PlanWait {
+            job,
+            version,
+            group: name.to_owned(),
+            count,
+            message: reason.to_owned(),
+            is_for_own_group: false,
+        };
         self.plan(Plan { waits: vec![wait], ..Plan::default() });
     }
 

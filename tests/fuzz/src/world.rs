@@ -143,6 +143,7 @@ pub fn commands() -> Vec<Command> {
         group: "web".into(),
         count: 1,
         message: "insufficient cpu".into(),
+        is_for_own_group: false,
     };
     let steps = [RolloutStep::HandOver(allocs[1].0), RolloutStep::Succeed];
     let plan = Plan {

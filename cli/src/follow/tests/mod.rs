@@ -222,7 +222,7 @@ fn repeated_status_prints_nothing() {
     let mut follower = Follower::new(goal());
     let mut status = job(Health::Pending, 3, vec![in_backoff(2, Some(4)), failed(1)]);
     status.groups.get_mut("web").expect("group exists").waiting =
-        Some(Waiting { count: 1, message: "no node".into(), advice: String::new() });
+        Some(Waiting { count: 1, message: "no node".into(), advice: String::new(), is_for_own_group: false });
     assert!(!follower.observe(status.clone(), NOW).lines.is_empty());
     assert_eq!(follower.observe(status, NOW).lines, []);
 }
@@ -314,7 +314,12 @@ fn first_failed_task_explains_the_allocation_failure() {
 
 #[test]
 fn waiting_reason_from_submission_is_not_repeated() {
-    let waits = Waiting { count: 3, message: "1 of 1 nodes lacks memory".into(), advice: String::new() };
+    let waits = Waiting {
+        count: 3,
+        message: "1 of 1 nodes lacks memory".into(),
+        advice: String::new(),
+        is_for_own_group: false,
+    };
     let group = proto::view::GroupPlacement { waiting: Some(waits.clone()), ..Default::default() };
     let placement = Placement { groups: BTreeMap::from([("web".to_owned(), group)]) };
     let mut status = job(Health::Waiting, 3, vec![]);
@@ -425,8 +430,12 @@ fn waiting_reason_is_reported_when_it_changes() {
     let waiting = |reason: Option<&str>| {
         let mut status = job(Health::Waiting, 3, vec![]);
         let group = status.groups.get_mut("web").expect("group exists");
-        group.waiting =
-            reason.map(|reason| Waiting { count: 2, message: reason.into(), advice: String::new() });
+        group.waiting = reason.map(|reason| Waiting {
+            count: 2,
+            message: reason.into(),
+            advice: String::new(),
+            is_for_own_group: false,
+        });
         status
     };
     let mut follower = Follower::new(goal());

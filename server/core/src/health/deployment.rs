@@ -3,7 +3,7 @@
 use proto::ids::NodeId;
 use proto::model::DeploymentStatus;
 use proto::time::{Timestamp, millis};
-use proto::view::{DeploymentView, GroupDeploymentView, is_wait_for_own_group};
+use proto::view::{DeploymentView, GroupDeploymentView};
 
 use crate::format::one_line;
 use crate::scheduler::desired_slots;
@@ -79,7 +79,7 @@ fn overdue_placement(record: &JobRecord, now: Timestamp) -> Option<String> {
         let wait = record.group(name)?.wait.as_ref()?;
         let deadline = wait.since.max(current.deployment.progress_at).plus(spec.update.progress_deadline);
         // The deadlines of the other group limit a wait for it.
-        if deadline > now || is_wait_for_own_group(&wait.message) {
+        if deadline > now || wait.is_for_own_group {
             return None;
         }
 

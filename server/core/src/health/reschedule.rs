@@ -100,7 +100,7 @@ impl<'s> RescheduleInfo<'s> {
         match (&self.group_state.wait, &self.blocker) {
             (None, Some(why)) => {
                 let count = u32::try_from(failed).unwrap_or(u32::MAX);
-                Some(Waiting { count, message: why.clone(), advice: String::new() })
+                Some(Waiting { count, message: why.clone(), advice: String::new(), is_for_own_group: false })
             }
             (wait, _) => wait.as_ref().map(|wait| waiting(self.state, self.record, self.name, wait)),
         }
@@ -115,7 +115,7 @@ impl<'s> RescheduleInfo<'s> {
 /// Converts a stored wait to its API view, adding the current progress of the dependencies.
 pub fn waiting(state: &State, record: &JobRecord, group: &str, wait: &Wait) -> Waiting {
     let message = with_progress(state, record, group, &wait.message);
-    Waiting { count: wait.count, message, advice: String::new() }
+    Waiting { count: wait.count, message, advice: String::new(), is_for_own_group: wait.is_for_own_group }
 }
 
 /// Returns the next step after a failed allocation, or `None` if it did not fail, was already replaced, or

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::model::AlertKind;
 use proto::text::count;
 use proto::time::Timestamp;
-use proto::view::{Health, Waiting};
+use proto::view::Health;
 
 use super::drain::blocked_move;
 use super::{GroupCounts, JobProblem, RescheduleInfo, failing_check, waiting};
@@ -28,8 +28,7 @@ pub(super) fn waits<'s>(
     let is_short = move |name: &str| !is_only_deployment(name) && blocked_move(state, record, name).is_none();
     let waiting = record.groups.iter().filter(move |(name, _)| is_short(name)).filter_map(|(name, group)| {
         let since = group.wait.as_ref()?.since;
-        let waits =
-            RescheduleInfo::new(state, record, name)?.waiting().filter(|it| !it.is_for_own_group())?;
+        let waits = RescheduleInfo::new(state, record, name)?.waiting().filter(|it| !it.is_for_own_group)?;
         Some((name, waits, since))
     });
     waiting.map(|(name, waits, since)| {
@@ -116,7 +115,7 @@ fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupC
     let why = why.map_or(String::new(), |(task, check)| format!(": task {}: {}", task.name, check.message));
     let wait =
         record.group(group).and_then(|it| it.wait.as_ref()).map(|it| waiting(state, record, group, it));
-    parts.extend(wait.filter(Waiting::is_for_own_group).map(|wait| wait.message));
+    parts.extend(wait.filter(|wait| wait.is_for_own_group).map(|wait| wait.message));
     let text = format!("{group}: {}{why}", parts.join(", "));
     let (kind, id) = (AlertKind::StartOverdue, format!("v{} {group}", record.current().version));
     JobProblem { kind, id, group: group.to_owned(), ..JobProblem::new(Health::Pending, since, text) }

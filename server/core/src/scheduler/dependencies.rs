@@ -46,6 +46,14 @@ pub fn has_unmet_dependency(state: &State, record: &JobRecord, group: &str) -> b
     record.spec(group).is_some_and(|group| !unmet(state, record, group).is_empty())
 }
 
+/// Returns whether one of the group's unmet dependencies names a job.
+pub(super) fn awaits_other_job(state: &State, record: &JobRecord, group: &str) -> bool {
+    let mut dependencies = record.spec(group).into_iter().flat_map(|group| &group.depends_on);
+    dependencies.any(|dependency| {
+        dependency.job.is_some() && !unmet_for_dependency(state, record, dependency).is_empty()
+    })
+}
+
 /// Returns whether `group` of `job` depends on the group that `alloc` belongs to.
 pub(super) fn depends_on_alloc(job: &JobKey, group: &Group, alloc: &Alloc) -> bool {
     group.depends_on.iter().any(|dependency| {

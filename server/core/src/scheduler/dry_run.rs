@@ -232,6 +232,7 @@ impl DryRun {
                 count: wait.count,
                 message: with_progress(state, record, name, &wait.message),
                 advice: advice(state, record, name),
+                is_for_own_group: wait.is_for_own_group,
             };
             self.group(name).waiting = group.wait.as_ref().map(shortage);
         }

@@ -279,18 +279,32 @@ fn place_group<'s>(
         reasons.push(explain::explain_unplaced(&request, capacity));
     }
     reasons.dedup();
-    decision.plan.waits.extend(changed_wait(record, &diff.group, count, reasons.join("; ")));
+    decision.plan.waits.extend(changed_wait(state, record, diff, count, reasons.join("; ")));
     left
 }
 
 /// Returns the report that `count` allocations of a group wait, unless the state has it already.
-fn changed_wait(record: &JobRecord, group: &str, count: u32, message: String) -> Option<PlanWait> {
-    let before = record.group(group).and_then(|group| group.wait.as_ref());
-    let is_new =
-        before.map_or(("", 0), |wait| (wait.message.as_str(), wait.count)) != (message.as_str(), count);
-    is_new.then(|| {
-        let (job, version) = (record.key.as_ref().clone(), record.current().version);
-        PlanWait { job, version, group: group.to_owned(), count, message }
+fn changed_wait(
+    state: &State,
+    record: &JobRecord,
+    diff: &GroupDiff,
+    count: u32,
+    message: String,
+) -> Option<PlanWait> {
+    let before = record.group(&diff.group).and_then(|group| group.wait.as_ref());
+    if before.map_or(("", 0), |wait| (wait.message.as_str(), wait.count)) == (message.as_str(), count) {
+        return None;
+    }
+
+    let is_only_for_dependencies = !message.is_empty() && message == diff.dependency_wait;
+    Some(PlanWait {
+        job: record.key.as_ref().clone(),
+        version: record.current().version,
+        group: diff.group.clone(),
+        count,
+        message,
+        is_for_own_group: is_only_for_dependencies
+            && !dependencies::awaits_other_job(state, record, &diff.group),
     })
 }
 

@@ -134,6 +134,7 @@ mod tests {
             group: at.to_string(),
             count: u32::MAX,
             message: "insufficient cpu".repeat(10),
+            is_for_own_group: false,
         };
         Plan {
             items: vec![item("a"), item("b")],

@@ -166,7 +166,7 @@ impl Simulation {
                 if count > 0 {
                     let (message, advice) = (wait.message.clone(), advice(&self.state, record, name));
                     groups.entry(name.clone()).or_default().unplaced =
-                        Some(Waiting { count, message, advice });
+                        Some(Waiting { count, message, advice, is_for_own_group: wait.is_for_own_group });
                 }
             }
             groups.values_mut().for_each(|group| group.moves.sort_unstable());

@@ -267,7 +267,7 @@ fn dry_run_reports_groups_that_would_wait() {
     let preview =
         dry_run(&world.state, shop(Condition::Healthy), world.state.now).expect("the dry run succeeds");
     let message = "waiting for group `db` to be healthy: 0 of 1 ready".to_owned();
-    let shortage = Waiting { count: 1, message, advice: String::new() };
+    let shortage = Waiting { count: 1, message, advice: String::new(), is_for_own_group: true };
     assert_eq!(
         (preview.groups["web"].waiting.clone(), preview.groups["db"].placed.len()),
         (Some(shortage), 1)

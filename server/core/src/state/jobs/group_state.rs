@@ -96,5 +96,8 @@ pub struct Restarting {
 pub struct Wait {
     pub count: u32,
     pub message: String,
+    /// See [`Waiting::is_for_own_group`](proto::view::Waiting::is_for_own_group).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_own_group: bool,
     pub since: Timestamp,
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use proto::ids::AllocId;
 use proto::model::{AllocState, Desired, EventKind, Order, StopReason, Subject};
 use proto::text::count;
-use proto::view::is_wait_for_own_group;
 
 use super::capacity::Footprint;
 use crate::state::apply::ApplyResult;
@@ -358,9 +357,10 @@ impl State {
         }
         let is_unchanged = group.wait.as_ref().is_some_and(|before| before.message == wait.message);
         let since = group.wait.as_ref().map_or(self.now, |before| before.since);
-        let ends_own_wait = !is_wait_for_own_group(&wait.message)
-            && group.wait.as_ref().is_some_and(|before| is_wait_for_own_group(&before.message));
-        group.wait = Some(Wait { count: wait.count, message: wait.message.clone(), since });
+        let PlanWait { is_for_own_group, .. } = wait;
+        let ends_own_wait =
+            !is_for_own_group && group.wait.as_ref().is_some_and(|before| before.is_for_own_group);
+        group.wait = Some(Wait { count: wait.count, message: wait.message.clone(), is_for_own_group, since });
         if is_unchanged {
             return;
         }

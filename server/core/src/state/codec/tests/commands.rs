@@ -245,6 +245,7 @@ fn plan() -> impl Strategy<Value = Plan> {
             group,
             count,
             message,
+            is_for_own_group: count % 2 == 0,
         },
     );
     let step = (key(), 1u64..).prop_map(|(job, id)| crate::state::PlanStep {
