@@ -52,6 +52,8 @@ kinds! {
     NotFound = "not_found", fn not_found, http 404, grpc NotFound, exit 3;
     /// The object was modified concurrently, or a request ID was reused with a different body.
     Conflict = "conflict", fn conflict, http 409, grpc Aborted, exit 1;
+    /// A job of the same name exists, and may belong to another project.
+    NameTaken = "name_taken", fn name_taken, http 409, grpc AlreadyExists, exit 1;
     /// The request is valid but not allowed in the current state.
     Refused = "refused", fn refused, http 422, grpc FailedPrecondition, exit 1;
     /// The token is missing, unknown or expired.

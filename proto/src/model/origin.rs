@@ -40,11 +40,6 @@ pub struct Claim {
     pub is_old_file_gone: bool,
 }
 
-impl Claim {
-    /// The end of the message with which the servers refuse a claim.
-    pub const REFUSAL: &str = "may belong to another project";
-}
-
 impl Origin {
     /// Describes the file, its host and its job set. Returns `None` if the job came from no file.
     #[must_use]

@@ -15,7 +15,7 @@ use crate::state::{JobRecord, State};
 /// the user. `is_unchanged` says whether the submission would create no version. A job without an origin passes.
 ///
 /// # Errors
-/// `refused` if the job would change the job of another project, unless its claim has `replace`.
+/// `name_taken` if the job would change the job of another project, unless its claim has `replace`.
 pub fn check(
     state: &State,
     job: &mut Job,
@@ -127,8 +127,8 @@ impl Existing {
         let hint = format!(
             "run this one as a separate job with {rename}, or on another node with `--namespace NAME`; to update the existing job and use its data, pass `--replace`"
         );
-        let message = format!("job `{}` already exists and {}", self.job.key, Claim::REFUSAL);
-        Error::refused(message).details(details).hint(hint)
+        let message = format!("job `{}` already exists and may belong to another project", self.job.key);
+        Error::name_taken(message).details(details).hint(hint)
     }
 }
 

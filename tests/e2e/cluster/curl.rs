@@ -59,6 +59,7 @@ fn job_file_replaces_a_compose_project_of_its_name_only_on_request() {
     for path in ["plan", "jobs"] {
         let refused = curl(&cluster, path, Some(json!({"job_file": JOB})));
         assert!(refused.to_string().contains("may belong to another project"), "{refused}");
+        assert_eq!(refused["kind"], "name_taken");
     }
 
     let replaced = curl(&cluster, "jobs", Some(json!({"job_file": JOB, "replace": true})));

@@ -3,7 +3,7 @@
 use proto::api::EncodedJob;
 use proto::api::jobs::PlanJob;
 use proto::error::{Error, Kind};
-use proto::model::{Claim, Job};
+use proto::model::Job;
 use proto::view::Plan;
 
 use super::images::ImageUpdates;
@@ -25,15 +25,16 @@ pub async fn plan_one_of(
     jobs: &[Job],
     images: &ImageUpdates,
 ) -> Result<Plan, Error> {
+    let is_refusal = |error: &Error| matches!(error.kind, Kind::Refused | Kind::NameTaken);
     let mut error = match fetch_plan(servers, job, images).await {
-        Err(error) if error.kind == Kind::Refused => error,
+        Err(error) if is_refusal(&error) => error,
         result => return result,
     };
 
     for other in jobs.iter().filter(|other| other.key != job.key) {
         match fetch_plan(servers, other, images).await {
             Ok(_) => {}
-            Err(refusal) if refusal.kind == Kind::Refused => {
+            Err(refusal) if is_refusal(&refusal) => {
                 error.details.push(format!("{}: {}", other.key, refusal.message))
             }
             // The list is only an addition, so another error must not hide the first refusal.
@@ -51,7 +52,7 @@ pub(super) async fn check_ownership(
 ) -> Result<(), Error> {
     for job in jobs {
         if let Err(error) = fetch_plan(servers, job, images).await
-            && error.message.ends_with(Claim::REFUSAL)
+            && error.kind == Kind::NameTaken
         {
             return Err(error);
         }

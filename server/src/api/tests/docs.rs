@@ -207,7 +207,7 @@ fn documented_error_kinds_match_the_code() {
         let real = [kind.http_status().to_string(), grpc, kind.exit_code().to_string()];
         assert_eq!(cells[2..5], real, "{line}");
     }
-    assert_eq!(seen, 10, "every kind has its line");
+    assert_eq!(seen, 11, "every kind has its line");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
