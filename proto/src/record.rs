@@ -1,11 +1,10 @@
 //! Checksummed records, with which a reader detects a torn or damaged file.
 //!
 //! ```text
-//! a record that extends to the end of its file:  CRC-32, big-endian | body
-//! a record in an append-only file:               length, little-endian | CRC-32, little-endian | body
+//! length | CRC-32 | body
 //! ```
 //!
-//! The numbers have four bytes each, and the checksum covers only the body.
+//! Both numbers are little-endian `u32`, and describe only the body.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
@@ -15,30 +14,33 @@ pub enum Damage {
     Checksum,
 }
 
-/// Returns a record that must be the last part of its file.
+/// Returns one record.
 #[must_use]
 pub fn encode(body: &[u8]) -> Vec<u8> {
-    [&crc32fast::hash(body).to_be_bytes()[..], body].concat()
+    let mut record = Vec::new();
+    append(&mut record, body);
+    record
 }
 
-/// Returns the body of a record from [`encode`].
+/// Returns the body of the only record in `bytes`.
 ///
 /// # Errors
-/// If the record is damaged. The record has no length, so a truncated body is a [`Damage::Checksum`].
-pub fn decode(record: &[u8]) -> Result<&[u8], Damage> {
-    let (checksum, body) = record.split_first_chunk::<4>().ok_or(Damage::Truncated)?;
-    verify(body, u32::from_be_bytes(*checksum))?;
-    Ok(body)
+/// If the record is incomplete or damaged, or if anything follows it.
+pub fn decode(bytes: &[u8]) -> Result<&[u8], Damage> {
+    match split_first(bytes)? {
+        (body, []) => Ok(body),
+        _ => Err(Damage::Checksum),
+    }
 }
 
-/// Appends a record that others may follow. The body must be smaller than 4 GiB.
+/// Appends a record. The body must be smaller than 4 GiB.
 pub fn append(out: &mut Vec<u8>, body: &[u8]) {
     out.extend_from_slice(&(body.len() as u32).to_le_bytes());
     out.extend_from_slice(&crc32fast::hash(body).to_le_bytes());
     out.extend_from_slice(body);
 }
 
-/// Returns the body of the first record from [`append`], and the bytes after that record.
+/// Returns the body of the first record, and the bytes after that record.
 ///
 /// # Errors
 /// If that record is incomplete or damaged.
@@ -48,12 +50,10 @@ pub fn split_first(bytes: &[u8]) -> Result<(&[u8], &[u8]), Damage> {
     let length = u32::from_le_bytes(*length) as usize;
     let (body, rest) = rest.split_at_checked(length).ok_or(Damage::Truncated)?;
 
-    verify(body, u32::from_le_bytes(*checksum))?;
+    if crc32fast::hash(body) != u32::from_le_bytes(*checksum) {
+        return Err(Damage::Checksum);
+    }
     Ok((body, rest))
-}
-
-fn verify(body: &[u8], checksum: u32) -> Result<(), Damage> {
-    if crc32fast::hash(body) == checksum { Ok(()) } else { Err(Damage::Checksum) }
 }
 
 #[cfg(test)]
@@ -64,17 +64,14 @@ mod tests {
     const BODY: &[u8] = b"123456789";
 
     #[test]
-    fn last_record_has_a_fixed_layout_and_detects_damage() {
-        let record = encode(BODY);
-        assert_eq!(record, b"\xcb\xf4\x39\x26123456789");
-        assert_eq!(decode(&record), Ok(BODY));
-
-        assert_eq!(decode(&record[..3]), Err(Damage::Truncated));
-        assert_eq!(decode(&record[..12]), Err(Damage::Checksum));
+    fn only_record_must_fill_its_file() {
+        assert_eq!(decode(&encode(BODY)), Ok(BODY));
+        // A power loss can leave zeros, which begin like an empty record.
+        assert_eq!(decode(&[0; 17]), Err(Damage::Checksum));
     }
 
     #[test]
-    fn appended_record_has_a_fixed_layout_and_detects_damage() {
+    fn record_has_a_fixed_layout_and_detects_damage() {
         let mut bytes = Vec::new();
         append(&mut bytes, BODY);
         assert_eq!(bytes, b"\x09\0\0\0\x26\x39\xf4\xcb123456789");

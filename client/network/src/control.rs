@@ -12,7 +12,7 @@ use std::time::Duration;
 use client_core::names::local::Description;
 use proto::catalog::Change;
 use proto::encoding;
-use proto::framing::{Framing, Prefix};
+use proto::framing::Framing;
 use proto::ids::{AllocId, NodeId};
 use proto::ingress::{TrafficReport, Value};
 use serde::de::DeserializeOwned;
@@ -28,7 +28,7 @@ pub const INGRESS: &str = "ingress";
 
 /// The largest message is the complete catalog, which takes about 200 bytes for each allocation of the cluster.
 const MAX_MESSAGE_BYTES: usize = 256 << 20;
-const FRAMING: Framing = Framing::new(Prefix::U32BigEndian, MAX_MESSAGE_BYTES);
+const FRAMING: Framing = Framing::new(MAX_MESSAGE_BYTES);
 
 /// The arguments of a network process. The agent replaces a process whose settings differ from its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,5 @@
-//! The persistent record of an allocation. Its encoding is magic bytes, format version, checksum and the
-//! record in [`proto::encoding`].
+//! The persistent record of an allocation. Its encoding is magic bytes, the format version and a [`proto::record`]
+//! with the content in [`proto::encoding`].
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// The first bytes of every record.
 const MAGIC: &[u8; 4] = b"MJAL";
 
-/// The format version. Every version starts with the magic bytes, the version and a checksum of the rest, so
+/// The format version. Every version consists of the magic bytes, the version and a checksummed record, so
 /// that a downgraded agent can distinguish a newer record from a corrupt one.
 pub(super) const VERSION: u32 = 1;
 
@@ -45,8 +45,8 @@ pub enum RecordError {
     BadHeader,
     #[error("the record has format {0}, but this agent supports only formats up to {VERSION}")]
     TooNew(u32),
-    #[error("checksum mismatch")]
-    Checksum,
+    #[error(transparent)]
+    Damaged(#[from] Damage),
     #[error("cannot decode the record")]
     Decode { source: DecodeError },
     /// A task name is not safe to use in a path, or the tasks differ from those of the spec.
@@ -108,10 +108,7 @@ impl Record {
 
         // Verify the checksum before the version. Garbage that passed for a newer format would prevent the
         // agent from starting.
-        let body = proto::record::decode(rest).map_err(|damage| match damage {
-            Damage::Truncated => RecordError::BadHeader,
-            Damage::Checksum => RecordError::Checksum,
-        })?;
+        let body = proto::record::decode(rest)?;
         if version > VERSION {
             return Err(RecordError::TooNew(version));
         }
@@ -223,8 +220,7 @@ pub(crate) mod tests {
         fn arbitrary_body_never_panics(body in proptest::collection::vec(any::<u8>(), 0..300)) {
             let mut bytes = MAGIC.to_vec();
             bytes.extend(VERSION.to_be_bytes());
-            bytes.extend(crc32fast::hash(&body).to_be_bytes());
-            bytes.extend(body);
+            bytes.extend(proto::record::encode(&body));
             let _ = Record::decode(&bytes);
         }
     }

@@ -11,7 +11,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt as _;
 
 use proto::encoding;
-use proto::framing::{Framing, Prefix};
+use proto::framing::Framing;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::tree::{BLOCK, Entry, Kind, Root, Writer, at, is_sparse, read_block, write_block};
 
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
-const FRAMING: Framing = Framing::new(Prefix::U32BigEndian, MAX_MESSAGE_BYTES);
+const FRAMING: Framing = Framing::new(MAX_MESSAGE_BYTES);
 /// The blocks that one request compares. Their checksums must fit into the buffers of the connection, because the
 /// sender may be writing meanwhile.
 const WINDOW: usize = 256;

@@ -11,13 +11,13 @@ use libfuzzer_sys::fuzz_target;
 use proto::ids::{AllocId, ClusterEpoch, JobVersion};
 use proto::time::{BootTime, Timestamp};
 
-/// The length of the header: magic number, version and checksum.
-const HEAD_BYTES: usize = 12;
+/// The length of the header: magic number, version, length and checksum.
+const HEAD_BYTES: usize = 16;
 
 fuzz_target!(init: seed(seeds), |body: &[u8]| {
     // Decode the raw input, then the input with a valid header.
     let _ = Record::decode(body);
-    let bytes = [b"MJAL", &1u32.to_be_bytes()[..], &crc32fast::hash(body).to_be_bytes(), body].concat();
+    let bytes = [b"MJAL", &1u32.to_be_bytes()[..], &proto::record::encode(body)].concat();
     let Ok(mut record) = Record::decode(&bytes) else { return };
     assert_eq!(Record::decode(&record.encode()).expect("an encoded record decodes"), record);
     record.update_boot("another", BootTime(1));

@@ -1,12 +1,12 @@
 //! Message framing: a four-byte little-endian length, then one protobuf message.
 
 use prost::Message;
-use proto::framing::{Framing, Prefix, TooLong};
+use proto::framing::{Framing, TooLong};
 
 /// Maximum size of a frame between agent and executor. The largest message is a start request, and the kernel
 /// limits arguments plus environment to 2 MiB (`ARG_MAX`).
 pub const FRAME_BYTES_MAX: usize = 4 << 20;
-const FRAMING: Framing = Framing::new(Prefix::U32LittleEndian, FRAME_BYTES_MAX);
+const FRAMING: Framing = Framing::new(FRAME_BYTES_MAX);
 
 /// An error that makes the rest of a frame stream unusable.
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,7 @@
 //!
 //! After the TLS handshake, the caller sends a [`Request`], and the other node sends an [`Answer`]. The connection then
 //! carries either the bytes of one application connection, or the [`Announcement`]s of a peer link. Each message has a
-//! two-byte length and the encoding of [`proto::encoding`].
+//! four-byte length and the encoding of [`proto::encoding`].
 
 mod relay;
 mod socket;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use client_core::names::access::{Connect, Refusal};
 use pki::tls::{PeerStream, PeerTls};
-use proto::framing::{Framing, Prefix};
+use proto::framing::Framing;
 use proto::ids::{AllocId, NodeId};
 pub use relay::relay;
 use serde::de::DeserializeOwned;
@@ -26,7 +26,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 pub const SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of a message, in bytes.
 const MAX_MESSAGE: usize = 1_024;
-const FRAMING: Framing = Framing::new(Prefix::U16BigEndian, MAX_MESSAGE);
+const FRAMING: Framing = Framing::new(MAX_MESSAGE);
 /// The number of changes that always fit into one message.
 const MAX_CHANGES: usize = 64;
 /// The maximum number of ready allocations that a peer may announce.

@@ -150,20 +150,15 @@ impl Store {
 
     fn get_meta(&self, key: &str) -> Result<Option<Bytes>, Error> {
         let Some(value) = self.meta.get(key).map_err(self.failed_to("read"))? else { return Ok(None) };
-        let value = Bytes::copy_from_slice(&value);
-        match value.first_chunk::<4>() {
-            Some(crc) if u32::from_le_bytes(*crc) == crc32fast::hash(&value[4..]) => {
-                Ok(Some(value.slice(4..)))
-            }
-            _ => Err(self.corrupt(format!("the checksum of the {key} does not match"))),
+        match proto::record::decode(&value) {
+            Ok(payload) => Ok(Some(Bytes::copy_from_slice(payload))),
+            Err(_) => Err(self.corrupt(format!("the checksum of the {key} does not match"))),
         }
     }
 
     fn put_meta(&mut self, key: &str, payload: &[u8]) -> Result<(), Error> {
         self.guarded(|store| {
-            let mut value = crc32fast::hash(payload).to_le_bytes().to_vec();
-            value.extend_from_slice(payload);
-            store.meta.insert(key, value).map_err(store.failed_to("write"))?;
+            store.meta.insert(key, proto::record::encode(payload)).map_err(store.failed_to("write"))?;
             Ok(())
         })
     }
