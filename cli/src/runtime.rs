@@ -1,5 +1,6 @@
 //! Creates the Tokio runtime: single-threaded for client commands and multi-threaded for daemons.
 
+use futures::future::LocalBoxFuture;
 use proto::error::Error;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -37,11 +38,19 @@ pub fn exit_on_panic() {
 }
 
 fn run<T>(
-    mut builder: tokio::runtime::Builder,
+    builder: tokio::runtime::Builder,
     future: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
+    let mut result = None;
+    block_on(builder, Box::pin(async { result = Some(future.await) }))?;
+    result.expect("the future has completed")
+}
+
+/// Not generic, so that all commands share one copy of Tokio's scheduler loop.
+fn block_on(mut builder: tokio::runtime::Builder, future: LocalBoxFuture<'_, ()>) -> Result<(), Error> {
     let start_error = |cause| Error::internal(format!("cannot start: {cause}"));
-    builder.enable_all().build().map_err(start_error)?.block_on(future)
+    builder.enable_all().build().map_err(start_error)?.block_on(future);
+    Ok(())
 }
 
 #[cfg(test)]

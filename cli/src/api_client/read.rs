@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use proto::api::cluster::ListServers;
 use proto::api::grpc::Prepared;
 use proto::api::jobs::{ExportJob, GetAlloc, GetJob, GetRebalance, GetRun, JobHistory, ListJobs, ListRuns};
@@ -71,10 +72,19 @@ impl Servers {
         operation: &O,
         wait: Option<DurationParam>,
     ) -> Result<Document<O::Response>, Error> {
-        let request = Prepared::new(operation)?;
+        parse_document(self.send_prepared(Prepared::new(operation)?, O::MODE, wait).await?)
+    }
+
+    /// The future is boxed, because every command would otherwise contain and drop its own copy of that state.
+    fn send_prepared(
+        &self,
+        request: Prepared,
+        mode: Mode,
+        wait: Option<DurationParam>,
+    ) -> BoxFuture<'_, Result<v1::Document, Error>> {
         let wait = wait.map_or(Duration::ZERO, |wait| wait.0);
-        let is_write = matches!(O::MODE, Mode::LeaderWrite | Mode::LocalWrite);
-        parse_document(self.call_with_wait(is_write, wait, |client| request.send(client)).await?)
+        let is_write = matches!(mode, Mode::LeaderWrite | Mode::LocalWrite);
+        Box::pin(async move { self.call_with_wait(is_write, wait, |client| request.send(client)).await })
     }
 }
 

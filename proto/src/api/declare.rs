@@ -49,11 +49,6 @@ macro_rules! operations {
             }
 
             const _: () = {
-                #[derive(serde::Deserialize)]
-                pub struct Path {
-                    $($($path: $path_type,)*)?
-                }
-
                 #[derive(serde::Deserialize, schemars::JsonSchema)]
                 #[serde(deny_unknown_fields)]
                 #[schemars(inline)]
@@ -79,17 +74,20 @@ macro_rules! operations {
                         optional!($(super::HttpRoute { method: stringify!($method), path: $route })?);
 
                     type Response = $response;
-                    type Path = Path;
                     type Query = Query;
                     type Body = Body;
 
-                    fn from_http(_path: Path, _query: Query, _body: Body) -> (Self, Option<String>) {
+                    fn from_http(
+                        _path: &[(String, String)],
+                        _query: Query,
+                        _body: Body,
+                    ) -> Result<(Self, Option<String>), crate::error::Error> {
                         let operation = Self {
-                            $($($path: _path.$path,)*)?
+                            $($($path: super::path_field(_path, stringify!($path))?,)*)?
                             $($($query: _query.$query,)*)?
                             $($($body: _body.$body,)*)?
                         };
-                        (operation, optional!($($(_query.$query_id)?)? $($(_body.$body_id)?)?).flatten())
+                        Ok((operation, optional!($($(_query.$query_id)?)? $($(_body.$body_id)?)?).flatten()))
                     }
                 }
             };

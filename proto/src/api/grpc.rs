@@ -1,7 +1,5 @@
 //! Operations over gRPC. The request and the response of each method are JSON in a [`Document`].
 
-use std::marker::PhantomData;
-
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::body::Body;
@@ -41,18 +39,20 @@ pub fn decode<T: DeserializeOwned>(request: &Document) -> Result<T, Error> {
 }
 
 /// An encoded request with a new request ID. If it is sent several times, the servers apply it once.
-pub struct Prepared<O> {
+///
+/// It is not generic, so that all operations share the code that sends and retries a request.
+pub struct Prepared {
+    rpc: &'static str,
     document: Document,
     id: RequestId,
-    operation: PhantomData<fn() -> O>,
 }
 
-impl<O: Operation> Prepared<O> {
-    pub fn new(operation: &O) -> Result<Self, Error> {
-        Ok(Self { document: encode(operation)?, id: random_request_id(), operation: PhantomData })
+impl Prepared {
+    pub fn new<O: Operation>(operation: &O) -> Result<Self, Error> {
+        Ok(Self { rpc: O::RPC, document: encode(operation)?, id: random_request_id() })
     }
 
-    /// Sends the request once. The response is the JSON form of `O::Response`.
+    /// Sends the request once. The response is the JSON form of [`Operation::Response`].
     ///
     /// # Errors
     /// The server's error, or that of the transport.
@@ -61,7 +61,7 @@ impl<O: Operation> Prepared<O> {
         T: GrpcService<Body>,
         T::ResponseBody: HttpBody<Data = Bytes, Error: Into<StdError> + Send> + Send + 'static,
     {
-        let path = PathAndQuery::try_from(format!("{PATH_PREFIX}{}", O::RPC));
+        let path = PathAndQuery::try_from(format!("{PATH_PREFIX}{}", self.rpc));
         let path = path.map_err(|error| Status::internal(error.to_string()))?;
         let mut request = Request::new(self.document.clone());
         let id = self.id.to_string().parse().map_err(|_| Status::internal("invalid request ID"))?;

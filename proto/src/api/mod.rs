@@ -23,9 +23,14 @@ pub mod secrets;
 pub mod streams;
 pub mod tokens;
 
+use std::fmt::Display;
+use std::str::FromStr;
+
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::error::Error;
 
 pub use access::{Access, Capability, Mode};
 pub use fields::{DurationParam, EncodedJob};
@@ -42,15 +47,28 @@ pub trait Operation: Serialize + DeserializeOwned + Send + 'static {
 
     type Response: Serialize + DeserializeOwned + JsonSchema + Send;
 
-    /// The fields that HTTP takes from the path.
-    type Path: DeserializeOwned + Send;
     /// The fields that HTTP takes from the query string.
     type Query: DeserializeOwned + JsonSchema + Send;
     /// The fields that HTTP takes from the body.
     type Body: DeserializeOwned + JsonSchema + Send;
 
     /// Joins the parts of an HTTP request. Also returns its unparsed `request_id`, if it has one.
-    fn from_http(path: Self::Path, query: Self::Query, body: Self::Body) -> (Self, Option<String>);
+    /// `path` has the names and the values of the route's placeholders.
+    ///
+    /// # Errors
+    /// `invalid` if a value in the path does not have the type of its field.
+    fn from_http(
+        path: &[(String, String)],
+        query: Self::Query,
+        body: Self::Body,
+    ) -> Result<(Self, Option<String>), Error>;
+}
+
+fn path_field<T: FromStr<Err: Display>>(path: &[(String, String)], name: &str) -> Result<T, Error> {
+    let Some((_, value)) = path.iter().find(|(placeholder, _)| placeholder == name) else {
+        return Err(Error::internal(format!("the route has no placeholder `{name}`")));
+    };
+    value.parse().map_err(|error| Error::invalid(format!("invalid {name} `{value}` in the path: {error}")))
 }
 
 /// The HTTP endpoint of an operation.

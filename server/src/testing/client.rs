@@ -46,13 +46,13 @@ impl Client {
     }
 
     pub(crate) async fn send<O: Operation>(&self, operation: O) -> Result<O::Response, Status> {
-        self.send_prepared(&Prepared::new(&operation)?).await
+        self.send_prepared::<O>(&Prepared::new(&operation)?).await
     }
 
     /// Sends a request that keeps its request ID.
     pub(crate) async fn send_prepared<O: Operation>(
         &self,
-        request: &Prepared<O>,
+        request: &Prepared,
     ) -> Result<O::Response, Status> {
         Ok(decode(request.send(self.transport()).await?.get_ref())?)
     }

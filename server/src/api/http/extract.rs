@@ -21,20 +21,40 @@ impl<S: Send + Sync, O: Operation> FromRequest<S> for Decoded<O> {
     type Rejection = Response;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
+        let input = Input::from_request(request, state).await?;
+        input.decode().map_err(|error| HttpError(error).into_response())
+    }
+}
+
+/// The parts of a request that hold the fields of its operation. Reading them does not depend on the operation.
+pub(crate) struct Input {
+    path: Vec<(String, String)>,
+    uri: Uri,
+    body: Bytes,
+}
+
+impl<S: Send + Sync> FromRequest<S> for Input {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
         let reject = |error| HttpError(error).into_response();
         let (mut parts, body) = request.into_parts();
         let Path(path) =
             Path::from_request_parts(&mut parts, state).await.map_err(|it| it.into_response())?;
-        let query = query(&parts.uri).map_err(reject)?;
+        let uri = parts.uri.clone();
 
         let mut request = Request::from_parts(parts, body);
         if request.method() != Method::POST {
             refuse_body(std::mem::take(&mut request)).await.map_err(reject)?;
         }
-        let Body(body) = Body::from_request(request, state).await.map_err(HttpError::into_response)?;
+        Ok(Self { path, uri, body: read_body(request).await.map_err(reject)? })
+    }
+}
 
-        let (operation, id) = O::from_http(path, query, body);
-        Ok(Self(operation, idempotency_key(id.as_deref()).map_err(reject)?))
+impl Input {
+    pub(super) fn decode<O: Operation>(&self) -> Result<Decoded<O>, Error> {
+        let (operation, id) = O::from_http(&self.path, query(&self.uri)?, json(&self.body)?)?;
+        Ok(Decoded(operation, idempotency_key(id.as_deref())?))
     }
 }
 
@@ -84,12 +104,17 @@ pub(crate) struct Body<T>(pub(crate) T);
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
     type Rejection = HttpError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, HttpError> {
-        let bytes = Bytes::from_request(request, state).await;
-        let bytes = bytes.map_err(|rejection| Error::invalid(rejection.body_text()))?;
-        // Many writes need no body, so treat an empty body as an empty object.
-        let text = if bytes.is_empty() { b"{}" } else { bytes.as_ref() };
-        let parsed = serde_json::from_slice(text);
-        Ok(Self(parsed.map_err(|error| Error::invalid(format!("invalid request body: {error}")))?))
+    async fn from_request(request: Request, _: &S) -> Result<Self, HttpError> {
+        Ok(Self(json(&read_body(request).await?)?))
     }
+}
+
+async fn read_body(request: Request) -> Result<Bytes, Error> {
+    Bytes::from_request(request, &()).await.map_err(|rejection| Error::invalid(rejection.body_text()))
+}
+
+fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
+    // Many writes need no body, so treat an empty body as an empty object.
+    let text = if body.is_empty() { b"{}" } else { body };
+    serde_json::from_slice(text).map_err(|error| Error::invalid(format!("invalid request body: {error}")))
 }

@@ -9,21 +9,41 @@ pub(super) mod streams;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use futures::future::BoxFuture;
 use http::{HeaderValue, StatusCode, header};
+use proto::api::grpc::encode;
 use proto::error::{Error, Kind};
+use proto::wire::v1::Document;
 
 pub(super) use extract::Body;
 
 use super::Context;
 use super::handlers::{Call, Caller, Handler};
-use extract::Decoded;
+use extract::{Decoded, Input};
 
-pub(super) async fn serve<O: Handler>(
+/// [`run`] for one operation. With this pointer, all operations share one copy of axum's code.
+pub(super) type Run =
+    for<'a> fn(&'a Context, &'a Caller, &'a Input) -> BoxFuture<'a, Result<Document, Error>>;
+
+pub(super) fn run<'a, O: Handler>(
+    context: &'a Context,
+    caller: &'a Caller,
+    input: &'a Input,
+) -> BoxFuture<'a, Result<Document, Error>> {
+    Box::pin(async move {
+        let Decoded(operation, id) = input.decode::<O>()?;
+        encode(&Call::new(context, caller, id).run(operation).await?)
+    })
+}
+
+pub(super) async fn serve(
+    run: Run,
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-    Decoded(operation, id): Decoded<O>,
-) -> Result<Json<O::Response>, HttpError> {
-    Ok(Json(Call::new(&context, &caller, id).run(operation).await?))
+    input: Input,
+) -> Result<Response, HttpError> {
+    let document = run(&context, &caller, &input).await?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], document.json).into_response())
 }
 
 /// An API error that can be returned from an HTTP handler.

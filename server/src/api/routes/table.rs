@@ -86,7 +86,7 @@ impl<O: Handler> Registry<O> for Operations {
     fn add(&mut self) {
         self.rpcs.push(Rpc { handler: Some(grpc::method::<O>()), ..rpc::<O>() });
         let response = ResponseBody::Json(SchemaGenerator::subschema_for::<O::Response>);
-        self.add_endpoint::<O, _>(response, http::serve::<O>);
+        self.add_json_endpoint(Declaration::of::<O>(), response, http::run::<O>);
     }
 }
 
@@ -103,27 +103,57 @@ impl Operations {
 
         all.rpcs.extend([rpc::<Events>(), rpc::<ListAudit>(), rpc::<Logs>()]);
         let events = ResponseBody::Events(SchemaGenerator::subschema_for::<EventList>);
-        all.add_endpoint::<Events, _>(events, streams::events);
+        all.add_endpoint(Declaration::of::<Events>(), events, streams::events);
         let entries = ResponseBody::Events(SchemaGenerator::subschema_for::<AuditList>);
-        all.add_endpoint::<ListAudit, _>(entries, streams::audit);
-        all.add_endpoint::<Logs, _>(ResponseBody::Text("text/plain"), streams::logs);
+        all.add_endpoint(Declaration::of::<ListAudit>(), entries, streams::audit);
+        all.add_endpoint(Declaration::of::<Logs>(), ResponseBody::Text("text/plain"), streams::logs);
         all
     }
 
+    fn add_json_endpoint(&mut self, declared: Declaration, response: ResponseBody, run: http::Run) {
+        self.add_endpoint(declared, response, move |context, caller, input| {
+            http::serve(run, context, caller, input)
+        });
+    }
+
     /// Adds the HTTP endpoint of an operation, if it declares one.
-    fn add_endpoint<O: Operation, T: 'static>(
+    fn add_endpoint<T: 'static>(
         &mut self,
+        declared: Declaration,
         response: ResponseBody,
         handler: impl axum::handler::Handler<T, Context>,
     ) {
-        let Some(HttpRoute { method, path }) = O::HTTP else { return };
+        let Some(HttpRoute { method, path }) = declared.route else { return };
         self.endpoints.push(Endpoint {
-            summary: O::SUMMARY,
-            query: Some(SchemaGenerator::subschema_for::<O::Query>),
-            body: (method == "post").then_some(SchemaGenerator::subschema_for::<O::Body>),
+            summary: declared.summary,
+            query: Some(declared.query),
+            body: (method == "post").then_some(declared.body),
             response,
-            ..Endpoint::new(method, path, O::ACCESS, O::MODE, handler)
+            ..Endpoint::new(method, path, declared.access, declared.mode, handler)
         });
+    }
+}
+
+/// What an [`Operation`] declares about its HTTP endpoint.
+struct Declaration {
+    route: Option<HttpRoute>,
+    summary: &'static str,
+    access: Access,
+    mode: Mode,
+    query: super::MakeSchema,
+    body: super::MakeSchema,
+}
+
+impl Declaration {
+    fn of<O: Operation>() -> Self {
+        Self {
+            route: O::HTTP,
+            summary: O::SUMMARY,
+            access: O::ACCESS,
+            mode: O::MODE,
+            query: SchemaGenerator::subschema_for::<O::Query>,
+            body: SchemaGenerator::subschema_for::<O::Body>,
+        }
     }
 }
 

@@ -63,7 +63,7 @@ async fn stalled_clients_of_a_follower_do_not_block_its_connection_to_the_leader
     let secret = proto::token::generate(None);
     let create = serde_json::json!({ "name": "ann", "role": "viewer", "token": secret });
     let create = Prepared::new(&serde_json::from_value::<CreateToken>(create).unwrap()).unwrap();
-    with_retries(async || cluster.control(leader).await.send_prepared(&create).await).await;
+    with_retries(async || cluster.control(leader).await.send_prepared::<CreateToken>(&create).await).await;
     let server = |number: usize| cluster.servers[number].as_ref().unwrap().cluster();
     until(|| !server(follower).snapshot().credentials.tokens.is_empty()).await;
     let connect = || cluster.channel(follower, Credentials::for_client(cluster.trust()));

@@ -135,7 +135,10 @@ impl TestCluster {
     /// Writes a job through a server, retrying while there is no leader or the outcome is unknown.
     async fn put(&self, number: usize, name: &str) -> WriteResult {
         let put = Prepared::new(&put_request(job(name, 1))).unwrap();
-        with_retries(async || self.control(number).await.send_prepared(&put).await).await
+        with_retries(async || {
+            self.control(number).await.send_prepared::<proto::api::jobs::PutJob>(&put).await
+        })
+        .await
     }
 
     /// Lists the names of all jobs through a server.

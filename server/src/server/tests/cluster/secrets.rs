@@ -21,7 +21,8 @@ async fn secret_survives_a_retry_and_a_key_rotation() {
     let values = [(id.name.clone(), value.to_vec())].into();
     let set = Prepared::new(&SetSecrets::from_bytes(String::new(), &values, false)).unwrap();
     for number in 0..3 {
-        let written = cluster.control(number).await.send_prepared(&set).await.unwrap().remove(0);
+        let written =
+            cluster.control(number).await.send_prepared::<SetSecrets>(&set).await.unwrap().remove(0);
         assert_eq!((written.changed, written.version), (true, 1), "a retry returns the first outcome");
     }
 
