@@ -1,5 +1,7 @@
 //! Sends requests about the data of volumes to agents.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use proto::error::{Error, Kind};
 use proto::ids::NodeId;
@@ -10,15 +12,14 @@ use proto::wire::volumes::{input_to_wire, reply_from_wire, request_to_wire};
 use server_core::state::State;
 use tokio::sync::mpsc;
 
-use super::RETRY_INTERVAL;
+use super::leader::{Leader, ThisServer};
 use crate::cluster::Cluster;
 use crate::sessions::{ExecChannels, Hub};
 
 /// Makes requests for one caller in one namespace.
 #[derive(Clone)]
 pub struct Agents {
-    pub cluster: Cluster,
-    pub hub: Hub,
+    pub(super) leader: Arc<dyn Leader>,
     pub requester: v1::Requester,
     pub namespace: String,
     /// The ID of the transfer that the requests belong to.
@@ -37,6 +38,11 @@ pub struct Running {
 pub(super) struct InputSender(mpsc::Sender<Result<v1::ExecInput, tonic::Status>>);
 
 impl Agents {
+    #[must_use]
+    pub fn new(cluster: Cluster, hub: Hub, requester: v1::Requester, namespace: String) -> Self {
+        Self { leader: Arc::new(ThisServer { cluster, hub }), requester, namespace, transfer: None }
+    }
+
     #[must_use]
     pub fn in_namespace(&self, namespace: &str) -> Self {
         Self { namespace: namespace.to_owned(), ..self.clone() }
@@ -84,20 +90,18 @@ impl Agents {
 
     pub(super) async fn open(&self, node: NodeId, request: v1::OpenExec) -> Result<Running, Error> {
         let request = v1::OpenExec { requester: Some(self.requester.clone()), ..request };
-        let ExecChannels { input, output } = self.hub.open_exec(node, request).await?;
+        let ExecChannels { input, output } = self.leader.open_exec(node, request).await?;
         Ok(Running { node_name: self.name(node), input: InputSender(input), output })
     }
 
     /// Waits until the state has what `find` looks for.
     pub(super) async fn until<T>(&self, find: impl Fn(&State) -> Option<T>) -> T {
-        let mut state = self.cluster.snapshot();
+        let mut revisions = self.leader.revisions();
         loop {
-            if let Some(found) = find(&state) {
+            if let Some(found) = find(&self.snapshot()) {
                 return found;
             }
-            state = self.cluster.wait_for(state.revision, RETRY_INTERVAL).await;
-            // A stopped cluster returns at once.
-            tokio::task::yield_now().await;
+            revisions.changed().await.expect("the leader owns the sender");
         }
     }
 
@@ -106,8 +110,13 @@ impl Agents {
         self.until(|state| condition(state).then_some(())).await;
     }
 
+    #[must_use]
+    pub fn snapshot(&self) -> Arc<State> {
+        self.leader.snapshot()
+    }
+
     pub fn name(&self, node: NodeId) -> String {
-        self.cluster.snapshot().node_name(node)
+        self.snapshot().node_name(node)
     }
 }
 

@@ -107,7 +107,7 @@ impl Driver {
 
     /// Tells the client what the export means for a running job. Fails if the job could not start again after `stop`.
     async fn announce_export(&self, stop: bool, client: &Client) -> Result<(), Error> {
-        let state = self.agents.cluster.snapshot();
+        let state = self.agents.snapshot();
         let Some(user) = self.find_user(&state, |_| true) else { return Ok(()) };
         if stop && state.nodes.get(&self.transfer.to).is_none_or(|node| !node.is_schedulable()) {
             let message = format!("{user} could not start again, because its node is cordoned or draining");

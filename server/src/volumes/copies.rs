@@ -41,7 +41,7 @@ impl Agents {
     /// Fails unless the volumes hold the data on which the job last ran.
     pub async fn verify(&self, job: &JobKey, node: NodeId, volumes: &[Volume]) -> Result<(), Error> {
         let examined = self.examine(node, volumes).await?;
-        let state = self.cluster.snapshot();
+        let state = self.snapshot();
 
         for (volume, found) in examined {
             let name = volume.source.name();
@@ -94,7 +94,7 @@ impl Agents {
         is_selected: impl Fn(NodeId) -> bool,
     ) -> Result<(), Error> {
         let has_same_name = |used: &Volume| volumes.iter().any(|volume| volume.source.overlaps(&used.source));
-        let mut places = volumes_in_use(&self.cluster.snapshot(), has_same_name);
+        let mut places = volumes_in_use(&self.snapshot(), has_same_name);
         places.retain(|(other, _), _| is_selected(*other));
         if places.is_empty() {
             return Ok(());

@@ -31,7 +31,7 @@ pub(super) async fn advance(agents: &Agents, node: NodeId) -> Result<(), Error> 
             }
         },
     };
-    agents.cluster.propose(Kind::DrainNode { node, step: DrainStep::Evacuated { failure } }).await.map(drop)
+    agents.leader.propose(Kind::DrainNode { node, step: DrainStep::Evacuated { failure } }).await.map(drop)
 }
 
 impl Agents {
@@ -42,7 +42,7 @@ impl Agents {
         volume: &BoundVolume,
         replace: bool,
     ) -> Result<Driver, Error> {
-        let state = self.cluster.snapshot();
+        let state = self.snapshot();
         let transfer = plan_transfer(&state, record, from_ref(volume), (random_u64(), Phase::Checking))?;
 
         let key = (*record.key).clone();
@@ -63,7 +63,7 @@ async fn move_and_start(
     let key = &*record.key;
     let driver = agents.plan_evacuation(record, volume, replace).await?;
     let mut serving = driver.transfer.slots.clone();
-    serving.retain(|slot| is_serving(&agents.cluster.snapshot(), key, slot));
+    serving.retain(|slot| is_serving(&agents.snapshot(), key, slot));
     driver.start_move().await?;
 
     let ended = |state: &State| {

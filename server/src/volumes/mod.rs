@@ -7,9 +7,14 @@ mod agents;
 mod archive;
 mod copies;
 mod evacuation;
+mod leader;
 mod moving;
 mod procedures;
 mod restore;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
@@ -50,16 +55,16 @@ impl Driver {
     pub async fn step(&self, step: Step) -> Result<(), Error> {
         log_step(&step);
 
-        let cluster = &self.agents.cluster;
+        let leader = &self.agents.leader;
         loop {
             let kind = Kind::TransferVolumes {
                 key: self.key.clone(),
                 id: self.transfer.id,
                 step: Box::new(step.clone()),
             };
-            match cluster.propose(kind).await {
+            match leader.propose(kind).await {
                 Ok(Outcome::Rejected(rejection)) => return Err(rejection.into()),
-                Err(error) if error.kind == ErrorKind::Unavailable && cluster.leader_epoch().is_some() => {
+                Err(error) if error.kind == ErrorKind::Unavailable && leader.leader_epoch().is_some() => {
                     tokio::time::sleep(RETRY_INTERVAL).await
                 }
                 result => return result.map(drop),
@@ -69,7 +74,7 @@ impl Driver {
 
     /// Runs `work` unless the transfer ends or loses one of its nodes first.
     async fn unless_interrupted<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let mut epochs = self.agents.cluster.leader_epochs();
+        let mut epochs = self.agents.leader.leader_epochs();
         let obstacle = self.agents.until(|state| self.interruption(state));
 
         let cause = tokio::select! {

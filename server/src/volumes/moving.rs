@@ -39,7 +39,7 @@ impl Driver {
         to: Option<NodeId>,
         replace: bool,
     ) -> Result<(), Error> {
-        let state = self.agents.cluster.snapshot();
+        let state = self.agents.snapshot();
         check_idle(&state, record, &self.transfer)?;
         self.transfer.to = match to {
             Some(to) => to,
@@ -114,7 +114,7 @@ impl Driver {
         self.advance(Phase::Waiting, "copying what has changed".to_owned()).await?;
         ends.pass(Pass::Live).await?;
         let is_batch = |spec: &Group| spec.kind.is_batch();
-        if let Some(run) = self.find_user(&self.agents.cluster.snapshot(), is_batch) {
+        if let Some(run) = self.find_user(&self.agents.snapshot(), is_batch) {
             self.advance(Phase::Waiting, format!("waiting for {run}, which mounts the volumes")).await?;
             self.until_unused(is_batch).await;
         }
@@ -150,7 +150,7 @@ impl Driver {
     }
 
     fn check_target(&self) -> Result<(), Error> {
-        let state = self.agents.cluster.snapshot();
+        let state = self.agents.snapshot();
         let Some(record) = state.jobs.get(&self.key) else { return Ok(()) };
         check_target(&state, record, &self.transfer)
     }
@@ -163,7 +163,7 @@ impl Driver {
         let (sources, targets) = tokio::try_join!(inspect(transfer.from), inspect(transfer.to))?;
         self.agents.check_unshared(transfer.to, &transfer.volumes).await?;
 
-        let state = self.agents.cluster.snapshot();
+        let state = self.agents.snapshot();
         let mut needed_by_device = BTreeMap::<u64, u64>::new();
         for ((volume, source), target) in transfer.volumes.iter().zip(&sources).zip(targets) {
             let name = volume.source.name();
@@ -202,7 +202,7 @@ impl Driver {
 
     /// Lets the target pull the images, and check the users, programs and permissions of the tasks.
     async fn prepare_tasks(&self) -> Result<(), Error> {
-        let state = self.agents.cluster.snapshot();
+        let state = self.agents.snapshot();
         let to = self.transfer.to;
         let Some(version) = state.jobs.get(&self.key).map(|record| record.current()) else { return Ok(()) };
 
@@ -211,7 +211,7 @@ impl Driver {
             let Some(spec) = version.job.groups.get(&group).filter(|spec| spec.count > 0) else { continue };
             for task in spec.tasks.keys() {
                 let assignment =
-                    self.agents.hub.one_off_assignment(&state, version, (&group, task), (index, to));
+                    self.agents.leader.one_off_assignment(&state, version, (&group, task), (index, to));
                 let alloc_id = assignment.alloc_id;
                 let one_off = v1::OneOffTask {
                     assignment: Some(assignment),
@@ -293,7 +293,7 @@ async fn missing_paths(driver: &Driver, record: &JobRecord) -> Result<Vec<Volume
     paths.dedup_by(|inner, outer| inner.source.overlaps(&outer.source));
 
     let exists: Vec<bool> = agents.ask(transfer.to, &paths, Operation::Find).await?;
-    let state = agents.cluster.snapshot();
+    let state = agents.snapshot();
     let is_stale = |path: &Volume| state.volumes.unbound(path.source.name(), transfer.to).is_some();
     let missing = paths.into_iter().zip(exists).filter(|(path, exists)| !exists || is_stale(path));
     Ok(missing.map(|(path, _)| path).collect())

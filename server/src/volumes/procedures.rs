@@ -25,7 +25,7 @@ enum Procedure {
 pub async fn run(cluster: Cluster, hub: Hub) {
     let mut epochs = cluster.leader_epochs();
     let requester = Requester { token: "leader".to_owned(), is_admin: true };
-    let agents = Agents { cluster, hub, requester, namespace: String::new(), transfer: None };
+    let agents = Agents::new(cluster, hub, requester, String::new());
 
     while epochs.wait_for(Option::is_some).await.is_ok() {
         tokio::select! {
@@ -37,12 +37,12 @@ pub async fn run(cluster: Cluster, hub: Hub) {
 
 /// Returns when the cluster stops.
 async fn run_due(agents: &Agents) {
-    let mut revisions = agents.cluster.revisions();
+    let mut revisions = agents.leader.revisions();
     let mut running = FuturesUnordered::new();
     let mut started = BTreeSet::new();
 
     loop {
-        for procedure in due(&agents.cluster.snapshot()) {
+        for procedure in due(&agents.snapshot()) {
             if started.insert(procedure.clone()) {
                 running.push(procedure.advance(agents));
             }

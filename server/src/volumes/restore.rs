@@ -21,7 +21,7 @@ const REVERT_ATTEMPTS: usize = 60;
 
 /// Carries out the current phase of a job's restore. After an error, the phase is due again.
 pub(super) async fn advance(agents: Agents, key: &JobKey) -> Result<(), Error> {
-    let active = agents.cluster.snapshot().jobs.get(key).and_then(|record| record.active_transfer().cloned());
+    let active = agents.snapshot().jobs.get(key).and_then(|record| record.active_transfer().cloned());
     let Some(transfer) = active else { return Ok(()) };
     let Some(restore) = transfer.restore.clone() else { return Ok(()) };
     let driver = Driver::new(agents, key.clone(), transfer);
@@ -38,7 +38,7 @@ async fn advance_phase(driver: &Driver, restore: &Restore) -> Result<(), Error> 
     };
     let Err(error) = driver.unless_interrupted(work).await else { return Ok(()) };
 
-    let state = driver.agents.cluster.snapshot();
+    let state = driver.agents.snapshot();
     let current = state.jobs.get(&driver.key).and_then(|record| record.active_transfer());
     // The restore has left this phase, so the error no longer matters.
     if current.is_none_or(|current| current.phase != driver.transfer.phase) {
@@ -66,7 +66,7 @@ impl Driver {
     /// Stops the job, and sets the data of its volumes aside.
     async fn empty(&self, restore: &Restore) -> Result<(), Error> {
         let node = self.transfer.to;
-        if let Some(user) = self.find_user(&self.agents.cluster.snapshot(), |_| true) {
+        if let Some(user) = self.find_user(&self.agents.snapshot(), |_| true) {
             self.report(format!("stopping {user}")).await?;
             self.until_unused(|_| true).await;
         }
@@ -97,7 +97,7 @@ impl Driver {
     /// Reports the progress of a run until it ends.
     async fn follow_run(&self, job: &JobKey, run: u64) -> Result<(), Error> {
         loop {
-            let progress = run_progress(&self.agents.cluster.snapshot(), job, run);
+            let progress = run_progress(&self.agents.snapshot(), job, run);
             let (message, limit) = match progress {
                 RunProgress::Ended(result) => return result,
                 RunProgress::Unplaced(message) => (message, PLACEMENT_TIMEOUT),
@@ -156,7 +156,7 @@ impl Driver {
     async fn clean_up(&self) {
         let Some(restore) = &self.transfer.restore else { return };
         let Transfer { from, to, .. } = self.transfer;
-        let state = self.agents.cluster.snapshot();
+        let state = self.agents.snapshot();
 
         let mut empty: Vec<Volume> = restore.volumes.clone();
         empty.retain(|volume| state.volumes.unbound(&restore.old_copy(volume), to).is_none());
@@ -188,7 +188,7 @@ impl Driver {
 
     /// Commits a progress message, unless the state already has it.
     async fn report(&self, message: String) -> Result<(), Error> {
-        let state = self.agents.cluster.snapshot();
+        let state = self.agents.snapshot();
         let active = state.jobs.get(&self.key).and_then(|record| record.active_transfer());
         if active.is_some_and(|active| active.message == message) {
             return Ok(());

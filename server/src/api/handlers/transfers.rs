@@ -44,7 +44,7 @@ impl Handler for CopyVolume {
 
         let mut driver = driver(call, record, transfer)?;
         driver.plan_move(record, to, self.replace).await?;
-        audit(&driver, call.caller, "volume move").await?;
+        audit(&driver, call, "volume move").await?;
 
         let view = views::transfer(&state, &driver.key, &driver.transfer);
         driver.start_move().await?;
@@ -87,7 +87,7 @@ impl Handler for RestoreVolume {
             let view = views::transfer(&state, &record.key, &driver.transfer);
             return Ok(TransferView { phase: TransferPhase::Planned, ..view });
         }
-        audit(&driver, call.caller, "volume restore").await?;
+        audit(&driver, call, "volume restore").await?;
         commit(&driver, Step::Begin(driver.transfer.clone())).await
     }
 }
@@ -96,7 +96,7 @@ impl Handler for RestoreVolume {
 async fn examine_restored_volumes(driver: &mut Driver, target: &str) -> Result<(), Error> {
     let Driver { agents, key, transfer } = driver;
     let Some(restore) = &mut transfer.restore else { return Ok(()) };
-    let state = agents.cluster.snapshot();
+    let state = agents.snapshot();
     let node = agents.name(transfer.to);
 
     let mut directories = Vec::new();
@@ -132,7 +132,7 @@ impl Handler for FinishRestore {
     async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
         let driver =
             active_driver(call, &self.namespace, &self.target, "manual restore", Transfer::awaits_user)?;
-        audit(&driver, call.caller, "volume restore --finish").await?;
+        audit(&driver, call, "volume restore --finish").await?;
         let was_allowed = driver.transfer.restore.as_ref().is_some_and(|restore| restore.allow_empty);
         driver.finish_restore(self.allow_empty || was_allowed).instrument(driver.span()).await?;
         latest(&call.cluster.snapshot(), &driver.key)
@@ -148,7 +148,7 @@ impl Handler for CancelTransfer {
             return latest(&state, &driver.key);
         }
 
-        audit(&driver, call.caller, "volume cancel").await?;
+        audit(&driver, call, "volume cancel").await?;
         commit(&driver, Step::Fail("a user canceled it".to_owned())).await
     }
 }
@@ -202,13 +202,7 @@ pub async fn archive(
 /// Fails unless this server is the leader, to which the agents are connected.
 pub(super) fn agents(context: &Context, caller: &Caller, namespace: &str) -> Result<Agents, Error> {
     logs::require_leader(&context.cluster, "operations on volumes")?;
-    Ok(Agents {
-        cluster: context.cluster.clone(),
-        hub: context.hub.clone(),
-        requester: caller.requester(),
-        namespace: namespace.to_owned(),
-        transfer: None,
-    })
+    Ok(Agents::new(context.cluster.clone(), context.hub.clone(), caller.requester(), namespace.to_owned()))
 }
 
 fn driver(call: Call<'_>, record: &JobRecord, transfer: Transfer) -> Result<Driver, Error> {
@@ -254,15 +248,15 @@ fn active_driver(
     driver(call, record, transfer.clone())
 }
 
-async fn audit(driver: &Driver, caller: &Caller, action: &str) -> Result<(), Error> {
+async fn audit(driver: &Driver, call: Call<'_>, action: &str) -> Result<(), Error> {
     let Driver { agents, key, transfer } = driver;
     let target = format!("{key} from {} to {}", agents.name(transfer.from), agents.name(transfer.to));
-    agents.cluster.audit(caller, action, target).await
+    call.cluster.audit(call.caller, action, target).await
 }
 
 async fn commit(driver: &Driver, step: Step) -> Result<TransferView, Error> {
     driver.step(step).instrument(driver.span()).await?;
-    latest(&driver.agents.cluster.snapshot(), &driver.key)
+    latest(&driver.agents.snapshot(), &driver.key)
 }
 
 fn latest(state: &State, key: &JobKey) -> Result<TransferView, Error> {

@@ -80,7 +80,7 @@ impl Handler for RemoveVolume {
 
 /// Fails unless the data is still the listed copy, and not live. Returns the reason why it may be the last copy.
 async fn check_copy(agents: &Agents, node: NodeId, copy: &UnboundVolume) -> Result<Option<String>, Error> {
-    let state = agents.cluster.snapshot();
+    let state = agents.snapshot();
     let volume = from_ref(&copy.volume);
     // No job can mount the data that a restore has set aside.
     if copy.tag.is_some() {
