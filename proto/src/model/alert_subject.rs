@@ -92,13 +92,15 @@ impl AlertSubject {
         Self::Monitored { kind: MonitoredKind::Agent, name: name.to_owned(), node: node.to_owned() }
     }
 
-    /// Returns the subject to mute for an alert. The mute of a job also covers its memory alerts, failed deployments
+    /// Returns the subject to mute for an alert. The mute of a job also covers its memory, secrets, deployments
     /// and rollouts. The mute of a node also covers its maintenance and its restarts.
     #[must_use]
     pub fn mute_target(&self) -> Self {
         match self {
             Self::Deployment { job, .. }
             | Self::Rollout { job, .. }
+            | Self::BlockedDeployment(job)
+            | Self::Secrets(job)
             | Self::OomKills(job)
             | Self::MemoryLimit(job) => Self::Job(job.clone()),
             Self::Maintenance(node) | Self::Restart(node) => Self::Node(node.clone()),
@@ -261,6 +263,14 @@ mod tests {
             assert_eq!(json, text);
             assert_eq!(serde_json::from_value::<AlertSubject>(json).expect(text), subject);
             assert_eq!(decode::<AlertSubject>(&encode(&subject)).expect(text), subject);
+        }
+    }
+
+    #[test]
+    fn mute_of_a_job_covers_its_blocked_deployment_and_its_secrets() {
+        let job = JobKey::new("default", "web");
+        for subject in [AlertSubject::BlockedDeployment, AlertSubject::Secrets] {
+            assert_eq!(subject(job.clone()).mute_target(), AlertSubject::Job(job.clone()));
         }
     }
 }
