@@ -84,11 +84,17 @@ pub async fn find(
                 continue;
             }
 
-            // A job that this version of the CLI cannot parse is pruned without the check of its successors.
             let parsed = jobspec::jobfile::parse("", &export.job_file).unwrap_or_default();
             let is_in_the_way = match parsed.first() {
                 Some(old) => check_successors(old, &new_jobs)?,
-                None => false,
+                None if new_jobs.is_empty() => false,
+                None => {
+                    let message =
+                        format!("cannot read job `{key}` to check whether a new job uses its volumes");
+                    let hint =
+                        format!("use the CLI of the servers' version, or run `minijob stop {key}` first");
+                    return Err(Error::refused(message).hint(hint));
+                }
             };
             found.push(Removed { key, is_in_the_way });
         }
