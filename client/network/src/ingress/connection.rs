@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Ingress;
 use crate::proxy::ACCEPT_BACKOFF;
+use crate::proxy::limits::Throttle;
 use crate::tunnel::within;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,10 +71,16 @@ impl Ingress {
         listener: TcpListener,
         tls: Option<TlsAcceptor>,
     ) -> Infallible {
+        let failures = Throttle::default();
         loop {
-            let Ok((socket, from)) = listener.accept().await else {
-                sleep(ACCEPT_BACKOFF).await;
-                continue;
+            let (socket, from) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
+                Err(error) => {
+                    failures.warn(format_args!("the ingress cannot accept a connection: {error}"));
+                    sleep(ACCEPT_BACKOFF).await;
+                    continue;
+                }
             };
 
             let peer = Peer::new(from.ip().to_canonical(), tls.is_some());
@@ -99,7 +106,12 @@ impl Ingress {
         match tls {
             None => Box::pin(self.serve_http(socket, Arc::new(peer))).await,
             Some(tls) => {
-                let stream = within(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(socket))).await.map(Box::new)?;
+                // Scanners fail handshakes all day, so this is no warning.
+                let log = |error: &io::Error| tracing::debug!(client = %peer.address, %error, "TLS handshake failed");
+                let stream = within(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(socket)))
+                    .await
+                    .map(Box::new)
+                    .inspect_err(log)?;
                 Box::pin(self.serve_http(stream, Arc::new(peer))).await;
             }
         }
