@@ -11,6 +11,7 @@ use std::fs;
 use faults::cluster::LONG_TIMEOUT;
 use faults::ingress::Pebble;
 use faults::net::address;
+use serde_json::json;
 use support::command::CommandOutput;
 use support::wait::until;
 
@@ -86,6 +87,29 @@ fn deploy_under_load(world: &World) {
     });
 }
 
+/// A CI runner without the CLI submits the same file, and waits for the outcome.
+fn deploy_with_curl(world: &World) {
+    let curl = |path: &str, options: &str| {
+        let login = r#"--cacert ca.pem -H "Authorization: Bearer $(cat token)""#;
+        world
+            .run_outside(&format!("curl -sS {login} {options} 'https://{}:4650/v1/{path}'", address(1)))
+            .json()
+    };
+
+    let job_file = fs::read_to_string(world.outside.file("shop.yml")).expect("readable");
+    let variables = json!({"env": "staging", "host": STAGING, "image": "registry.example.com/shop:1"});
+    let request = json!({"job_file": job_file, "variables": variables});
+    fs::write(world.outside.file("request.json"), request.to_string()).expect("writable");
+
+    let submitted = curl("jobs", "--json @request.json");
+    let shop = &submitted["items"][1];
+    assert_eq!(shop["changed"], true, "{submitted}");
+
+    let outcome =
+        curl(&format!("jobs/shop/deployment?namespace=staging&version={}&wait=5m", shop["version"]), "");
+    assert_eq!(outcome["status"], "successful", "{outcome}");
+}
+
 #[test]
 #[ignore = "20 minutes: tests/run --long tutorial"]
 fn tutorial_works_as_written() {
@@ -98,6 +122,7 @@ fn tutorial_works_as_written() {
     wait_for("1 orders, 1 shipped", || world.request(1, "GET", PROD));
     assert_eq!(world.request(2, "GET", STAGING), "0 orders, 0 shipped");
     deploy_under_load(&world);
+    deploy_with_curl(&world);
 
     recovery::restore_data(&mut world);
     recovery::replace_hosts(&mut world);
