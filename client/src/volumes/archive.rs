@@ -108,6 +108,7 @@ pub(super) struct Staged {
 }
 
 impl Staged {
+    /// Unpacks a tar file into the staging directory. Fails if the archive is damaged or empty.
     /// `missing_grant` is the setting that privileged files would need, or `None` if they are allowed.
     pub(super) fn unpack(
         root: &Root,
@@ -190,7 +191,7 @@ fn write_members(
             entry.check_allowed(missing_grant).map_err(&context)?;
             // The content goes to the disk, so it needs no limit.
             limit.set(u64::MAX);
-            writer.put(entry, |file| fill(file, &mut member, cancel)).map_err(context)?;
+            writer.put(entry, |file| write_content(file, &mut member, cancel)).map_err(context)?;
         }
         limit.set(MAX_HEADER_BYTES);
     }
@@ -218,7 +219,8 @@ impl<R: Read> Read for LimitedInput<'_, R> {
     }
 }
 
-/// The `tar` crate stops at the first block of zeros, which may be a damaged header.
+/// Fails unless the rest of the input is all zeros. The `tar` crate stops at the first block of zeros, which
+/// may be a damaged header instead of the end marker.
 fn check_end(mut input: impl Read) -> io::Result<()> {
     let mut buffer = [0; 4096];
     while let count @ 1.. = input.read(&mut buffer)? {
@@ -271,7 +273,7 @@ fn apply_pax_record(entry: &mut Entry, record: &tar::PaxExtension<'_>) -> io::Re
     } else if let Some(name) = key.strip_prefix(ENCODED_XATTR) {
         entry.xattrs.insert(name.into(), BASE64.decode(value).map_err(io::Error::other)?);
     } else if key == "mtime" {
-        // For any other value, the time in the header applies.
+        // If the value is not `SECONDS.FRACTION`, the time in the header applies.
         entry.modified = record.value().ok().and_then(parse_time).unwrap_or(entry.modified);
     } else if key.starts_with("GNU.sparse.") {
         return Err(io::Error::other(
@@ -288,7 +290,11 @@ fn parse_time(text: &str) -> Option<(i64, i64)> {
     Some((seconds.parse().ok()?, nine_digits.parse().ok()?))
 }
 
-fn fill(file: &File, member: &mut tar::Entry<'_, impl Read>, cancel: &CancellationToken) -> io::Result<()> {
+fn write_content(
+    file: &File,
+    member: &mut tar::Entry<'_, impl Read>,
+    cancel: &CancellationToken,
+) -> io::Result<()> {
     let size = member.size();
     let is_sparse = member.header().entry_type() == EntryType::GNUSparse;
 

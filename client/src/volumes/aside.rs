@@ -21,17 +21,20 @@ use super::tree::{
 use crate::node::data_mark;
 
 const OLD_COPIES: &str = ".minijob-old";
-/// The volume has all its data, and this directory can be discarded.
+/// The subdirectory's name while its content is not needed, and can be discarded.
 const PARTIAL: &str = "partial";
-/// Each entry is either here or in the volume.
+/// The subdirectory's name while entries are being renamed. Each entry is either there or in the volume.
 const SPLIT: &str = "split";
-/// This directory has all the data.
+/// The subdirectory's name while it has all the previous data.
 const COMPLETE: &str = "data";
 /// A file that shows that the volume was emptied, so that its entries now belong to the restore.
 const EMPTIED: &str = "emptied";
 
+/// The place for one old copy of a volume. The copy need not exist.
 pub(super) struct Aside {
+    /// The directory `.minijob-old`.
     old_copies: Inode,
+    /// The name of the copy's directory: `NAME@TAG`.
     name: OsString,
 }
 
@@ -81,7 +84,8 @@ impl Aside {
         Ok(!old_data.is_empty())
     }
 
-    /// Returns a volume to its state before [`Self::take`].
+    /// Returns a volume to its state before `take`, and removes the old copy. Without an old copy, it does
+    /// nothing and does not call `open_volume`.
     pub(super) fn put_back(
         &self,
         open_volume: impl FnOnce() -> io::Result<Root>,
@@ -155,7 +159,10 @@ fn record_step(dir: &Inode, from: &str, to: &str) -> io::Result<()> {
     File::open(dir.path())?.sync_all()
 }
 
-/// Two bind mounts have the same device number. The kernel compares the mounts before it looks for the file to rename.
+/// Returns whether files can be renamed from one directory to the other.
+///
+/// Device numbers cannot show that, because two bind mounts may share one. This function renames a file that
+/// does not exist instead: the kernel returns `EXDEV` across mounts, and `ENOENT` within one.
 fn is_same_mount(one: &Inode, other: &Inode) -> bool {
     let missing = format!(".minijob-{:016x}", random_u64());
     let renamed = fs::rename(one.path().join(&missing), other.path().join(&missing));
@@ -169,7 +176,7 @@ fn move_entries(from: &Inode, to: &Inode) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies the owner, the mode and the mark of a directory.
+/// Copies the owner, mode, modification time, extended attributes and mark of a directory.
 fn copy_identity(from: &Inode, to: &Inode) -> io::Result<()> {
     from.copy_attributes_to(to)?;
     data_mark::replace(&File::open(to.path())?, Some(&File::open(from.path())?))
@@ -194,6 +201,7 @@ fn check_space(volume: &Root, target: &Inode, cancel: &CancellationToken) -> io:
     Ok(())
 }
 
+/// Replaces the data in `to` with a copy of `from`, and syncs it to the disk.
 fn copy_tree(from: &Root, to: &Root, cancel: &CancellationToken) -> io::Result<()> {
     to.inode()?.clear()?;
     let mut writer = Writer::new(to);

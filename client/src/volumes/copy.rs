@@ -78,7 +78,8 @@ impl Work {
         Ok(())
     }
 
-    /// `senders` has one entry for each volume.
+    /// Sends each volume once. The last pass also compares the digests of both nodes. `senders` has one entry
+    /// for each volume.
     fn send_pass(&self, pass: Pass, senders: &mut [Sender], link: &mut Link<'_>) -> io::Result<()> {
         let mut read_bytes = 0;
         let mut reported_at = Instant::now();
@@ -96,7 +97,7 @@ impl Work {
         self.check_unused(if is_last { Writers::All } else { Writers::UnknownToServers })?;
 
         for (volume, sender) in self.request.volumes.iter().zip(senders) {
-            let place = self.locate(volume)?;
+            let place = self.permitted_place(volume)?;
             let context = at(volume.source.name());
             let root = place.existing().map_err(&context)?;
 
@@ -154,7 +155,8 @@ impl Work {
         link.flush()
     }
 
-    /// Returns `None` for a missing volume, and before the last pass, when the source may still change.
+    /// Returns the hash of a volume's metadata that the nodes compare. Returns `None` for a missing volume,
+    /// and before the last pass, when the source may still change.
     fn digest(&self, root: Option<&Root>, pass: Pass) -> io::Result<Option<[u8; 32]>> {
         match (root, pass) {
             (Some(root), Pass::Last) => mirror::digest(root, &self.cancel).map(Some),
@@ -171,6 +173,7 @@ impl Work {
         self.node.tls.as_ref().ok_or_else(|| io::Error::other(message))
     }
 
+    /// Opens a TLS connection to the receiving node, and sends the ticket's secret.
     async fn connect(&self, to: NodeId, port: u16, ticket: Ticket) -> io::Result<Box<dyn Stream>> {
         let peer = self.node.tasks.catalog.current().nodes().get(&to).cloned();
         let peer = peer.ok_or_else(|| io::Error::other("the agent does not know the other node yet"))?;
@@ -191,8 +194,9 @@ impl Work {
         connect.await.map_err(context)
     }
 
-    /// Waits for the sender. The network process passes its connection on, so that no further port must be open. A node
-    /// without that process listens on a port of its own.
+    /// Waits for the sender to connect. If the node runs the network process, that process forwards the
+    /// connection from its tunnel port to a Unix socket, so the firewall needs no further open port.
+    /// Otherwise the agent listens on a temporary TCP port.
     async fn accept(&self, ticket: Ticket) -> io::Result<Box<dyn Stream>> {
         let tls = self.tls()?;
 

@@ -20,10 +20,11 @@ use super::tree::{BLOCK, Entry, Kind, Root, Writer, at, is_sparse, read_block, w
 
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
 const FRAMING: Framing = Framing::new(MAX_MESSAGE_BYTES);
-/// The blocks that one request compares. Their checksums must fit into the buffers of the connection, because the
-/// sender may be writing meanwhile.
+/// The number of blocks that one request compares. Their checksums must fit into the connection's buffers, or
+/// both nodes could block in a write at the same time.
 const WINDOW: usize = 256;
-/// Further files are compared by content in each pass. This limits the memory to 36 MiB.
+/// The maximum size of `Sender::settled`, which limits the memory to 36 MiB. Further files are read in each
+/// pass.
 const MAX_SETTLED: usize = 1_800_000;
 
 /// The first half of a BLAKE3 hash, or `None` for a block in a hole.
@@ -33,6 +34,7 @@ type Checksum = Option<[u8; 16]>;
 enum TreeMessage {
     /// For a regular file, [`FileMessage`]s follow.
     Entry(Entry),
+    /// The receiver keeps the file with this path from the previous pass.
     Unchanged(OsString),
     End,
 }
@@ -55,7 +57,8 @@ enum FileMessage {
 /// The sending side for one volume.
 #[derive(Default)]
 pub(super) struct Sender {
-    /// The fingerprints of the files that the receiver has, and whose next change must alter their `ctime`.
+    /// The fingerprints of the files that the next pass may skip. The receiver has these files, and any later
+    /// change alters their `ctime`, and thus their fingerprint.
     settled: HashSet<u64>,
     hasher: RandomState,
 }
@@ -112,6 +115,7 @@ impl Sender {
     }
 }
 
+/// Sends the blocks of a file that differ from the receiver's. A file of one block is always sent.
 fn send_file(
     file: &File,
     meta: &Metadata,
@@ -119,7 +123,7 @@ fn send_file(
     buffer: &mut [u8],
     progress: &mut impl FnMut(usize),
 ) -> io::Result<()> {
-    // A small file costs less than the round trip of a comparison.
+    // Sending a small file costs less than the round trip of a comparison.
     let compares = meta.len() > BLOCK as u64;
     for (number, offset) in (0..meta.len()).step_by(BLOCK).enumerate() {
         if compares && number % WINDOW == 0 {
@@ -170,6 +174,7 @@ pub(super) fn receive_tree(
     }
 }
 
+/// Answers the sender's requests for checksums, and writes its blocks. `file` already has its final length.
 fn receive_file(file: &File, link: &mut (impl Read + Write), buffer: &mut [u8]) -> io::Result<()> {
     let size = file.metadata()?.len();
     loop {
@@ -179,7 +184,7 @@ fn receive_file(file: &File, link: &mut (impl Read + Write), buffer: &mut [u8]) 
                     let own = read_checksum(file, offset, block_at(buffer, offset, size))?;
                     send(link, &own)?;
                     if own.is_some() {
-                        // Both nodes then read at the same time.
+                        // Send the checksum at once, so that both nodes read their disks in parallel.
                         link.flush()?;
                     }
                 }
@@ -216,6 +221,7 @@ fn block_at(buffer: &mut [u8], offset: u64, size: u64) -> &mut [u8] {
     &mut buffer[..size.saturating_sub(offset).min(BLOCK as u64) as usize]
 }
 
+/// Reads a block into `block`, and returns its checksum. For a hole, `block` stays unchanged.
 fn read_checksum(file: &File, offset: u64, block: &mut [u8]) -> io::Result<Checksum> {
     let has_data = read_block(file, offset, block)?;
     Ok(if has_data { checksum(block) } else { None })

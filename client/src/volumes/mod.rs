@@ -46,6 +46,7 @@ const MAX_SIZES: usize = 10_000;
 /// The channel closes at the end of the input, so it never has an [`Input::End`].
 type Inputs = mpsc::Receiver<Input>;
 
+/// Serves the leader's volume requests on this node, and holds the state that they share.
 pub struct Volumes {
     tasks: Arc<Context>,
     manager: manager::Handle,
@@ -54,7 +55,7 @@ pub struct Volumes {
     stop: CancellationToken,
     /// Admits one writer for each volume name.
     locks: Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
-    /// By the name of the volume.
+    /// The cached size of each volume, by its name.
     sizes: Mutex<BTreeMap<String, Measurement>>,
     /// Admits one measuring thread at a time.
     measuring: Arc<Mutex<()>>,
@@ -68,7 +69,7 @@ struct Measurement {
 
 #[derive(Debug)]
 pub enum Failure {
-    /// After an import, the volume is as it was.
+    /// The request failed on this node. An import that fails this way has not changed the volume's data.
     Failed(io::Error),
     /// The connection to the other node broke, or an import has left the volume incomplete.
     Interrupted(io::Error),
@@ -135,7 +136,8 @@ impl Volumes {
         work.spawn(input, ()).await
     }
 
-    /// Replies with the known sizes. A slow measurement goes on, for the sake of a later request.
+    /// Measures the volumes for up to `MEASURE_WAIT`, and replies with the cached sizes. A slower measurement
+    /// continues in the background, and fills the cache for a later request.
     async fn report_sizes(&self, mut work: Work, input: Inputs) -> Result<(), Failure> {
         let volumes = work.request.volumes.clone();
         // The request ends when its last sender is dropped, so the thread must not keep one.
@@ -155,7 +157,8 @@ impl Volumes {
 }
 
 impl Work {
-    /// Runs the request on a new thread, which owns `guard`.
+    /// Runs the request on a new thread. The thread holds `guard` until it ends, even if this future is
+    /// dropped.
     async fn spawn(self, input: Inputs, guard: impl Send + 'static) -> Result<(), Failure> {
         let (done, result) = oneshot::channel();
         let tracked = self.node.tasks.tracker.token();
@@ -181,10 +184,10 @@ impl Work {
             Operation::Inspect => self.reply_for_each(Reply::Inspections, |volume| self.inspect(volume))?,
             Operation::Find => self.reply_for_each(Reply::Answers, |volume| Ok(self.has_path(volume)))?,
             Operation::Examine => {
-                self.reply_for_each(Reply::States, |volume| self.location(volume)?.examine())?
+                self.reply_for_each(Reply::States, |volume| self.data_location(volume)?.examine())?
             }
             Operation::Mark(flag) => {
-                self.reply_for_each(Reply::States, |volume| self.location(volume)?.mark(flag))?
+                self.reply_for_each(Reply::States, |volume| self.data_location(volume)?.mark(flag))?
             }
             Operation::Probe(number) => self.probe(number, input)?,
             Operation::FindProbe(number) => self.reply(Reply::ProbeFound(self.finds_probe(number)?))?,
@@ -208,12 +211,13 @@ impl Work {
         Ok(())
     }
 
-    /// Returns whether the volume had data.
+    /// Empties a volume for a restore, and keeps its data as the old copy `tag`. Returns whether it had data.
     fn set_aside(&self, volume: &Volume, tag: &str) -> io::Result<bool> {
         let root = self.create(volume)?;
         self.aside(volume, tag)?.take(&root, &self.cancel)
     }
 
+    /// Replaces the volume's data with a copy of the data that was set aside under `tag`.
     fn copy_back(&self, tag: &str) -> io::Result<()> {
         let volume = self.only_volume()?;
         let aside = self.aside(volume, tag)?;
@@ -222,7 +226,7 @@ impl Work {
     }
 
     fn export(&self) -> io::Result<()> {
-        let Some(root) = self.locate(self.only_volume()?)?.existing()? else {
+        let Some(root) = self.permitted_place(self.only_volume()?)?.existing()? else {
             return Err(io::Error::other("the volume does not exist"));
         };
         let mut output = BufWriter::with_capacity(CHUNK_BYTES, self);
@@ -230,20 +234,22 @@ impl Work {
     }
 
     fn import(&self, input: Inputs) -> Result<(), Failure> {
-        let grant = self.missing_grant();
+        let missing_grant = self.missing_grant();
         let root = self.create(self.only_volume()?)?;
         let reader = ArchiveReader { input, unread: Bytes::new() };
-        let staged = archive::Staged::unpack(&root, reader, grant.as_deref(), &self.cancel)?;
+        let staged = archive::Staged::unpack(&root, reader, missing_grant.as_deref(), &self.cancel)?;
 
         // A writer may have started during the upload.
         self.check_unused(Writers::All)?;
         staged.commit().map_err(Failure::Interrupted)
     }
 
+    /// Returns the first volume of the request, for the operations that take a single one.
     fn only_volume(&self) -> io::Result<&Volume> {
         self.request.volumes.first().ok_or(io::Error::from(io::ErrorKind::InvalidInput))
     }
 
+    /// Calls `work` for each volume, and sends all results in one reply.
     fn reply_for_each<T>(
         &self,
         to_reply: fn(Vec<T>) -> Reply,
@@ -253,11 +259,14 @@ impl Work {
         self.reply(to_reply(results))
     }
 
-    fn location(&self, volume: &Volume) -> io::Result<Location> {
+    /// Finds a volume in the same way as the start of a task does, to access its mark or to look for a probe.
+    /// Unlike `permitted_place`, this does not fail for a forbidden host path; the result then has no path.
+    fn data_location(&self, volume: &Volume) -> io::Result<Location> {
         self.wait_for_docker(Location::find(&self.node.tasks, &self.request.namespace, volume))
     }
 
-    /// Returns the setting that privileged files would need, or `None` if the namespace has it.
+    /// Returns the agent setting that the namespace lacks for privileged files, such as devices. Returns
+    /// `None` if such files are allowed.
     fn missing_grant(&self) -> Option<String> {
         if self.settings.users.allow_root {
             return None;
@@ -335,9 +344,11 @@ fn changes_data(operation: &Operation) -> bool {
     )
 }
 
+/// Returns whether the operation must fail at its start if a task or a container can write to the volumes.
 fn needs_unused_volumes(operation: &Operation) -> bool {
     match operation {
-        // A writer that has prevented `SetAside` must not prevent the `PutBack` that then has nothing to do.
+        // `put_back` checks this itself, and only if data was set aside. Otherwise a container that made
+        // `SetAside` fail would also block the rollback.
         Operation::PutBack(_) => false,
         Operation::Export { is_stopped } => *is_stopped,
         _ => changes_data(operation),

@@ -49,8 +49,8 @@ impl Place {
 }
 
 impl Work {
-    /// Fails if the namespace may not use the volume.
-    pub(super) fn locate(&self, volume: &Volume) -> io::Result<Place> {
+    /// Resolves a volume to its path on this node. Fails if the namespace may not use the volume.
+    pub(super) fn permitted_place(&self, volume: &Volume) -> io::Result<Place> {
         let name = volume.source.name();
         let policy = &self.settings.volumes;
         let mut labels = VolumeLabels::default();
@@ -81,9 +81,10 @@ impl Work {
         Ok(Place { path, labels })
     }
 
-    /// Returns the place for the data that a restore takes out of a volume.
+    /// Returns the place for the data that a restore takes out of a volume. Creates `.minijob-old` if
+    /// necessary.
     pub(super) fn aside(&self, volume: &Volume, tag: &str) -> io::Result<Aside> {
-        let Place { path, .. } = self.locate(volume)?;
+        let Place { path, .. } = self.permitted_place(volume)?;
         let name = volume.source.name();
 
         // Removing a Docker volume deletes its whole directory, so the old copy must be outside of it.
@@ -94,6 +95,7 @@ impl Work {
         Aside::beside(&path, tag)
     }
 
+    /// Restores the data that was set aside under `tag`, if there is any.
     pub(super) fn put_back(&self, volume: &Volume, tag: &str) -> io::Result<()> {
         let aside = match self.aside(volume, tag) {
             // Nothing can have been set aside there.
@@ -103,12 +105,14 @@ impl Work {
         aside.put_back(|| self.check_unused(Writers::All).and_then(|()| self.create(volume)), &self.cancel)
     }
 
+    /// Returns whether the volume's host path exists and the namespace may use it.
     pub(super) fn has_path(&self, volume: &Volume) -> bool {
         permitted("", Path::new(volume.source.name()), &self.settings.volumes).is_ok_and(|path| path.exists())
     }
 
+    /// Walks a volume to find its size and its first forbidden file, and reports the available disk space.
     pub(super) fn inspect(&self, volume: &Volume) -> io::Result<Inspection> {
-        let place = self.locate(volume)?;
+        let place = self.permitted_place(volume)?;
         let context = at(volume.source.name());
 
         // A missing volume would be created on the file system of its nearest parent.
@@ -120,9 +124,9 @@ impl Work {
         };
         let Some(root) = place.existing().map_err(&context)? else { return Ok(found) };
 
-        let grant = self.missing_grant();
+        let missing_grant = self.missing_grant();
         let walked = root.walk(&self.cancel, |entry, _, meta| {
-            if let Err(error) = entry.check_allowed(grant.as_deref()) {
+            if let Err(error) = entry.check_allowed(missing_grant.as_deref()) {
                 found.forbidden.get_or_insert_with(|| at(&entry.path)(error).to_string());
             }
 
@@ -142,12 +146,12 @@ impl Work {
     pub(super) fn prepare(&self, volume: &Volume, labels: &VolumeLabels) -> io::Result<Root> {
         if volume.is_docker() {
             // This checks the permissions before anything is created.
-            self.locate(volume)?;
+            self.permitted_place(volume)?;
             self.wait_for_docker(self.docker()?.create(volume, labels, &self.request.namespace))
                 .map_err(at(volume.source.name()))?;
         }
 
-        let Place { path, .. } = self.locate(volume)?;
+        let Place { path, .. } = self.permitted_place(volume)?;
         if !path.exists() {
             check_creatable(&path, &path, &self.settings.volumes).map_err(io::Error::other)?;
             create_dirs(path.parent().unwrap_or(&path)).map_err(io::Error::from).map_err(at(&path))?;
@@ -159,14 +163,14 @@ impl Work {
     pub(super) fn create(&self, volume: &Volume) -> io::Result<Root> {
         let root = self.prepare(volume, &VolumeLabels::default())?;
         if root.parent.find(&root.name)?.is_none() {
-            create_dirs(&self.locate(volume)?.path)?;
+            create_dirs(&self.permitted_place(volume)?.path)?;
         }
         Ok(root)
     }
 
     /// Deletes a Docker volume or a single file. A directory is only emptied, because the agent's settings may name it.
     pub(super) fn remove(&self, volume: &Volume) -> io::Result<()> {
-        let Some(root) = self.locate(volume)?.existing()? else { return Ok(()) };
+        let Some(root) = self.permitted_place(volume)?.existing()? else { return Ok(()) };
         if let VolumeSource::Docker(name) = &volume.source {
             let containers = self.node.tasks.driver.containers();
             self.wait(async { containers.remove_volume(name.clone()).await.map_err(io::Error::other) })?;
@@ -198,6 +202,7 @@ impl Work {
         Ok(())
     }
 
+    /// Returns the local storage that the unfinished allocations on this node can write to.
     fn accesses_of_tasks(&self, selected: Writers) -> io::Result<Vec<WriteAccess>> {
         let views = self.wait(async { self.node.manager.views().await.map_err(io::Error::other) })?;
         let has_same_name =
@@ -227,7 +232,8 @@ impl Work {
         Ok(accesses)
     }
 
-    /// Finds none if Docker is stopped, and fails if it hangs.
+    /// Returns the storage that containers outside minijob can write to. The result is empty if Docker is
+    /// stopped, and an error if Docker hangs.
     fn accesses_of_foreign_containers(&self) -> io::Result<Vec<WriteAccess>> {
         let mut accesses = Vec::new();
         if let Some(docker) = self.node.tasks.driver.containers().foreign_containers() {

@@ -33,16 +33,17 @@ impl Probe {
 
 impl Drop for Probe {
     fn drop(&mut self) {
-        // The file is empty, and goes with the copy at the latest.
+        // A leftover probe is only an empty file, so a failure is ignored.
         fs::remove_file(self.dir.path().join(&self.name)).ok();
     }
 }
 
 impl Work {
+    /// Creates a probe file for each existing volume, and keeps the files while the leader searches for them.
     pub(super) fn probe(&self, number: u64, mut input: Inputs) -> io::Result<()> {
         let mut probes = Vec::new();
         for volume in &self.request.volumes {
-            if let Some(root) = self.locate(volume)?.existing()? {
+            if let Some(root) = self.permitted_place(volume)?.existing()? {
                 probes.push(Probe::create(root, number).map_err(at(volume.source.name()))?);
             }
         }
@@ -53,9 +54,10 @@ impl Work {
         Ok(())
     }
 
+    /// Returns whether one of the volumes is, or lies inside, a volume that has the probe with this number.
     pub(super) fn finds_probe(&self, number: u64) -> io::Result<bool> {
         for volume in &self.request.volumes {
-            let Some(path) = self.location(volume)?.path() else { continue };
+            let Some(path) = self.data_location(volume)?.path() else { continue };
             let is_inside = path.ancestors().any(|dir| dir.join(with_suffix("", number)).exists());
             if is_inside || fs::metadata(with_suffix(&path, number)).is_ok() {
                 return Ok(true);

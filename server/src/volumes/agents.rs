@@ -48,7 +48,7 @@ impl Agents {
         Self { namespace: namespace.to_owned(), ..self.clone() }
     }
 
-    /// Returns once the agent has connected.
+    /// Sends a request to the agent of `node`, and returns once that agent has opened a connection for it.
     pub async fn start(
         &self,
         node: NodeId,
@@ -94,7 +94,7 @@ impl Agents {
         Ok(Running { node_name: self.name(node), input: InputSender(input), output })
     }
 
-    /// Waits until the state has what `find` looks for.
+    /// Calls `find` now and whenever the state changes, until it returns a value.
     pub(super) async fn until<T>(&self, find: impl Fn(&State) -> Option<T>) -> T {
         let mut revisions = self.leader.revisions();
         loop {

@@ -1,4 +1,5 @@
-//! Relays an export or an import between a client and an agent, and keeps the job away from the volume meanwhile.
+//! Relays an export or an import between a client and an agent, and records its progress in the state.
+//! The job cannot run during an import, or during an export with `--stop`.
 
 use std::slice::from_ref;
 use std::time::Duration;
@@ -31,7 +32,7 @@ impl Client {
         self.output.send(v1::ExecOutput { kind: Some(kind) }).await.ok();
     }
 
-    /// Runs work that changes nothing, unless the client disconnects first.
+    /// Runs `work`, and cancels it if the client disconnects. The work must be safe to cancel at any point.
     async fn while_connected<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         tokio::select! {
             result = work => result,
@@ -78,6 +79,8 @@ impl Driver {
         ExecChannels { input, output }
     }
 
+    /// Streams a volume to the client. Only an export with `stop` is recorded as a transfer, which stops the
+    /// job.
     async fn export(&self, volume: &Volume, stop: bool, client: &Client) -> Result<(), Error> {
         self.agents.verify(&self.key, self.transfer.to, from_ref(volume)).await?;
         self.announce_export(stop, client).await?;
@@ -108,7 +111,7 @@ impl Driver {
     /// Tells the client what the export means for a running job. Fails if the job could not start again after `stop`.
     async fn announce_export(&self, stop: bool, client: &Client) -> Result<(), Error> {
         let state = self.agents.snapshot();
-        let Some(user) = self.find_user(&state, |_| true) else { return Ok(()) };
+        let Some(user) = self.find_alloc_using_volumes(&state, |_| true) else { return Ok(()) };
         if stop && state.nodes.get(&self.transfer.to).is_none_or(|node| !node.is_schedulable()) {
             let message = format!("{user} could not start again, because its node is cordoned or draining");
             return Err(Error::refused(message).hint("run `minijob node uncordon`, or stop the job yourself"));
@@ -149,6 +152,8 @@ impl Driver {
         Ok(())
     }
 
+    /// Relays the client's tar file to the agent, and records whether the volume is complete afterward.
+    /// Refuses a volume that has data, unless `replace` is set.
     async fn fill(&self, volume: &Volume, replace: bool, client: &mut Client) -> Result<(), Error> {
         let name = volume.source.name();
         let node = self.transfer.to;
@@ -177,6 +182,7 @@ impl Driver {
             }
             // If the client has left early, the agent finds the archive truncated, and reports that it has changed nothing.
             input.send(Input::End).await;
+            // Only the agent's result or an interruption may end the `select!` below.
             std::future::pending().await
         };
         let result = tokio::select! {
@@ -184,6 +190,8 @@ impl Driver {
             never = forward => never,
         };
 
+        // A refused import has changed nothing, so the previous writer applies again. After any other error,
+        // the volume's content is unknown.
         let (writer, hint) = match &result {
             Ok(()) => (Some(Writer::Completed), ""),
             Err(error) if error.kind == Kind::Refused => {

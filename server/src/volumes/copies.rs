@@ -14,21 +14,23 @@ use server_core::state::volumes::UnboundVolume;
 
 use super::Agents;
 
-/// The time for a question that reads one directory of each volume. A dead NFS server blocks it forever.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(6);
+/// The timeout for a request that reads one directory of each volume. A dead NFS server would block it
+/// forever.
+const EXAMINE_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Agents {
-    /// Returns the state of each volume that can hold data of the node.
+    /// Returns the identity and the kind of content of each volume. Omits the volumes that the agent cannot
+    /// examine, because they are not local data or the namespace may not use them.
     pub async fn examine<'v>(
         &self,
         node: NodeId,
         volumes: &'v [Volume],
     ) -> Result<Vec<(&'v Volume, DataState)>, Error> {
-        let found: Vec<Option<DataState>> = self.look(node, volumes, Operation::Examine).await?;
+        let found: Vec<Option<DataState>> = self.ask_with_timeout(node, volumes, Operation::Examine).await?;
         Ok(volumes.iter().zip(found).filter_map(|(volume, found)| Some((volume, found?))).collect())
     }
 
-    /// Has the existing volumes marked as current data, and returns their identities.
+    /// Asks the agent to mark the existing volumes as current data, and returns their identities.
     pub async fn mark(&self, node: NodeId, volumes: &[Volume]) -> Result<DataIds, Error> {
         let marked: Vec<Option<DataState>> = self.ask(node, volumes, Operation::Mark(None)).await?;
         let identify = |(volume, marked): (&Volume, Option<DataState>)| {
@@ -38,7 +40,8 @@ impl Agents {
         Ok(volumes.iter().zip(marked).filter_map(identify).collect())
     }
 
-    /// Fails unless the volumes hold the data on which the job last ran.
+    /// Fails if a volume does not match the identity that is recorded for the job on `node`. Skips the
+    /// volumes that have no recorded identity, or that the agent cannot examine.
     pub async fn verify(&self, job: &JobKey, node: NodeId, volumes: &[Volume]) -> Result<(), Error> {
         let examined = self.examine(node, volumes).await?;
         let state = self.snapshot();
@@ -58,7 +61,8 @@ impl Agents {
         Ok(())
     }
 
-    /// Fails if other data has taken the place of a listed copy. Returns whether the volume has data.
+    /// Fails if an unbound copy has a recorded identity, and its volume now holds data with another one.
+    /// Returns whether the volume may have data.
     pub async fn verify_copy(&self, node: NodeId, copy: &UnboundVolume) -> Result<bool, Error> {
         let Some((_, found)) = self.examine(node, from_ref(&copy.volume)).await?.pop() else {
             // The agent cannot examine the volume, so it may have data.
@@ -78,10 +82,14 @@ impl Agents {
         Ok(found.has_data())
     }
 
-    /// Proves that no job reaches the `volumes` of `node` from another node, or under another name.
+    /// Checks whether a job reaches the `volumes` of `node` from another node, or under another name.
+    ///
+    /// The agent of `node` creates a probe file in the volumes, and the agents look for it in the volumes
+    /// that jobs use. Nodes that are down are skipped.
     ///
     /// # Errors
-    /// `refused` if one does, and `unavailable` if a node that uses a volume of the same name does not answer.
+    /// `refused` if an agent finds the probe. A failed request is an error only on `node` while it handles
+    /// the probe, or on a node that uses a volume of the same name.
     pub async fn check_unshared(&self, node: NodeId, volumes: &[Volume]) -> Result<(), Error> {
         self.check_unshared_with(node, volumes, |_| true).await
     }
@@ -110,7 +118,10 @@ impl Agents {
         probe.reply::<()>().await?;
 
         let searches = places.iter().map(|((other, namespace), used)| async move {
-            match self.in_namespace(namespace).look::<bool>(*other, used, Operation::FindProbe(number)).await
+            match self
+                .in_namespace(namespace)
+                .ask_with_timeout::<bool>(*other, used, Operation::FindProbe(number))
+                .await
             {
                 Ok(true) => Err(self.shared_error(node, volumes, *other)),
                 Err(error) if used.iter().any(has_same_name) => Err(error),
@@ -132,8 +143,8 @@ impl Agents {
             .hint("if all nodes share that directory, set `shared: true` on the volume")
     }
 
-    /// Like [`Self::ask`], within [`LOOK_TIMEOUT`].
-    async fn look<T: FromReply>(
+    /// Like [`Self::ask`], within [`EXAMINE_TIMEOUT`].
+    async fn ask_with_timeout<T: FromReply>(
         &self,
         node: NodeId,
         volumes: &[Volume],
@@ -141,11 +152,12 @@ impl Agents {
     ) -> Result<T, Error> {
         let timed_out =
             |_| Error::unavailable(format!("node {} did not examine its volumes in time", self.name(node)));
-        tokio::time::timeout(LOOK_TIMEOUT, self.ask(node, volumes, operation)).await.map_err(timed_out)?
+        tokio::time::timeout(EXAMINE_TIMEOUT, self.ask(node, volumes, operation)).await.map_err(timed_out)?
     }
 }
 
-/// Returns the volumes that jobs use on the nodes that are up, by node and namespace.
+/// Returns the volumes in which jobs have data on the nodes that are up, by node and namespace. A shared
+/// volume is included only if `has_same_name` selects it.
 fn volumes_in_use(
     state: &State,
     has_same_name: impl Fn(&Volume) -> bool,

@@ -23,7 +23,8 @@ pub(super) async fn advance(agents: &Agents, node: NodeId) -> Result<(), Error> 
         None => None,
         Some((record, next)) => match move_and_start(agents, record, &next, evacuation.replace).await {
             Ok(()) => return Ok(()),
-            // The agents of a new leader are still reconnecting.
+            // The caller retries this error. For example, the agents may still be reconnecting to a new
+            // leader.
             Err(error) if error.kind == proto::error::Kind::Unavailable => return Err(error),
             Err(error) => {
                 let causes: Vec<String> = [error.message].into_iter().chain(error.details).collect();
@@ -52,8 +53,8 @@ impl Agents {
     }
 }
 
-/// Moves a volume, and waits until the slots that were healthy are so again. A fault of the new node must not take
-/// down one job after another.
+/// Moves a volume, and waits until the slots that were healthy before are healthy again. Without that wait, a
+/// faulty target node could take down one job after another.
 async fn move_and_start(
     agents: &Agents,
     record: &JobRecord,

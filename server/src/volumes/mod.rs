@@ -72,7 +72,8 @@ impl Driver {
         }
     }
 
-    /// Runs `work` unless the transfer ends or loses one of its nodes first.
+    /// Runs `work`, and cancels it if the transfer ends or begins to revert, if a node that it needs goes
+    /// down, or if this server loses the leadership.
     async fn unless_interrupted<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let mut epochs = self.agents.leader.leader_epochs();
         let obstacle = self.agents.until(|state| self.interruption(state));
@@ -109,7 +110,8 @@ impl Driver {
         Some(format!("node {} is down", self.agents.name(down)))
     }
 
-    /// Finishes the transfer after a success, and otherwise returns the job to its data.
+    /// Commits `Step::Finish` after a success. If the work or that step has failed, it tries to commit
+    /// `Step::Fail`, and returns the original error.
     async fn conclude(&self, result: Result<DataIds, Error>) -> Result<(), Error> {
         let result = match result {
             Ok(ids) => self.step(Step::Finish(ids)).await,
@@ -123,14 +125,14 @@ impl Driver {
     }
 
     /// Returns the name of an allocation that uses the volumes, and whose group is selected.
-    fn find_user(&self, state: &State, is_selected: fn(&Group) -> bool) -> Option<String> {
+    fn find_alloc_using_volumes(&self, state: &State, is_selected: fn(&Group) -> bool) -> Option<String> {
         let users = state.allocs_in_transfer(state.jobs.get(&self.key)?, &self.transfer);
         users.into_iter().find(|(_, spec)| is_selected(spec)).map(|(alloc, _)| alloc.name())
     }
 
     /// Waits until no allocation of a selected group uses the volumes.
     async fn until_unused(&self, is_selected: fn(&Group) -> bool) {
-        self.agents.until_true(|state| self.find_user(state, is_selected).is_none()).await;
+        self.agents.until_true(|state| self.find_alloc_using_volumes(state, is_selected).is_none()).await;
     }
 }
 

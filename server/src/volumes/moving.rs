@@ -1,4 +1,4 @@
-//! The steps of a move.
+//! Plans a move of a job's volumes to another node, and directs the two agents that copy the data.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,10 +29,12 @@ struct Ends {
 }
 
 impl Driver {
-    /// Completes the plan of a move. Without `to`, it chooses the node.
+    /// Completes the plan of a move: sets the target node, and adds the read-only paths that it lacks.
+    /// Without `to`, the scheduler chooses the node.
     ///
     /// # Errors
-    /// `conflict` if the node has an old copy and `replace` is not set, and `refused` for any other obstacle.
+    /// `conflict` if the node has an old copy and `replace` is not set, `unavailable` if its agent cannot be
+    /// reached, and `refused` if the job cannot move there now.
     pub async fn plan_move(
         &mut self,
         record: &JobRecord,
@@ -85,7 +87,9 @@ impl Driver {
         result.await.map_err(|_| stopping())?
     }
 
-    /// Keeps servers that are restored from an earlier snapshot from starting the job on the old copy.
+    /// Flags the volumes on the source as superseded, so that servers that are restored from an earlier
+    /// snapshot cannot start the job on them. A failure is only logged, because the transfer has already
+    /// finished.
     pub(super) async fn supersede_source(&self) {
         let Transfer { from, volumes, .. } = &self.transfer;
         let supersede = Operation::Mark(Some(DataFlag::Superseded));
@@ -94,7 +98,11 @@ impl Driver {
         }
     }
 
-    /// Returns the identities of the new copy.
+    /// Copies the volumes to the target in four passes, and returns the identities of the new copy.
+    ///
+    /// The first pass copies everything while the job runs. The next two copy the changes since the previous
+    /// pass, to keep the outage short. The job then stops, and the last pass copies the rest and verifies the
+    /// copy.
     async fn copy(&self) -> Result<DataIds, Error> {
         let transfer = &self.transfer;
         let to = self.agents.name(transfer.to);
@@ -114,12 +122,13 @@ impl Driver {
         self.advance(Phase::Waiting, "copying what has changed".to_owned()).await?;
         ends.pass(Pass::Live).await?;
         let is_batch = |spec: &Group| spec.kind.is_batch();
-        if let Some(run) = self.find_user(&self.agents.snapshot(), is_batch) {
+        if let Some(run) = self.find_alloc_using_volumes(&self.agents.snapshot(), is_batch) {
             self.advance(Phase::Waiting, format!("waiting for {run}, which mounts the volumes")).await?;
             self.until_unused(is_batch).await;
         }
 
-        // The previous pass has waited for the first one to reach the disk, so more has changed.
+        // The second pass can be slow, because the receiver first syncs the data of the first pass to its
+        // disk. Copy what the job has written meanwhile before stopping it.
         ends.pass(Pass::Live).await?;
         self.check_target()?;
 
@@ -128,7 +137,8 @@ impl Driver {
         self.advance(Phase::Switching, "copying the last changes and verifying the copy".to_owned()).await?;
         ends.pass(Pass::Last).await?;
 
-        // The source had no container during the last pass, so nothing has protected it from a prune.
+        // While the job is stopped, `docker volume prune` can delete its volumes. Check that the source still
+        // has the job's data, because the last pass would have mirrored such a loss.
         self.agents.verify(&self.key, transfer.from, &transfer.volumes).await?;
         self.check_target()?;
         self.agents.mark(transfer.to, &transfer.volumes).await
@@ -149,13 +159,15 @@ impl Driver {
         self.step(Step::Advance(phase, message)).await
     }
 
+    /// Checks against the latest state that the job can still be placed on the target.
     fn check_target(&self) -> Result<(), Error> {
         let state = self.agents.snapshot();
         let Some(record) = state.jobs.get(&self.key) else { return Ok(()) };
         check_target(&state, record, &self.transfer)
     }
 
-    /// Checks that the target has enough space and no other data. Returns the bytes to copy.
+    /// Checks that the source has the job's data, and that the target has enough space and no data that must
+    /// be preserved. Returns the size of the source volumes in bytes.
     async fn check_nodes(&self) -> Result<u64, Error> {
         let transfer = &self.transfer;
         let to = self.agents.name(transfer.to);
@@ -258,7 +270,8 @@ impl Ends {
     }
 }
 
-/// Fails unless the job's data is reachable, and nothing else is changing the job.
+/// Fails if the job has an active transfer, or if the source node is not up. For a move of a job that is not
+/// stopped, it also fails during an unfinished deployment.
 pub fn check_idle(state: &State, record: &JobRecord, transfer: &Transfer) -> Result<(), Error> {
     if let Some(rejection) = record.reject_if_transferring() {
         return Err(rejection.into());
@@ -280,7 +293,8 @@ pub fn check_idle(state: &State, record: &JobRecord, transfer: &Transfer) -> Res
     Ok(())
 }
 
-/// Returns the paths that the slots only read and that the target lacks, such as the configuration of a Compose project.
+/// Returns the paths that the slots only read, such as the configuration of a Compose project, and of which
+/// the target has no copy or only a stale one.
 async fn missing_paths(driver: &Driver, record: &JobRecord) -> Result<Vec<Volume>, Error> {
     let Driver { agents, transfer, .. } = driver;
     let groups = transfer.slots.iter().filter_map(|(group, _)| record.spec(group));

@@ -35,7 +35,7 @@ pub async fn run(cluster: Cluster, hub: Hub) {
     }
 }
 
-/// Returns when the cluster stops.
+/// Advances all due procedures concurrently, each by one step at a time. Returns when the cluster stops.
 async fn run_due(agents: &Agents) {
     let mut revisions = agents.leader.revisions();
     let mut running = FuturesUnordered::new();
@@ -59,6 +59,7 @@ async fn run_due(agents: &Agents) {
     }
 }
 
+/// Returns all evacuations, and the restores that are not waiting for the user.
 fn due(state: &State) -> Vec<Procedure> {
     let restoring = state.jobs.iter().filter(|(_, record)| {
         record.active_transfer().is_some_and(|transfer| transfer.restore.is_some() && !transfer.awaits_user())
@@ -68,7 +69,8 @@ fn due(state: &State) -> Vec<Procedure> {
 }
 
 impl Procedure {
-    /// Takes one step. The state then says which comes next.
+    /// Runs one phase of a restore or one move of an evacuation. Returns `self` to identify the finished
+    /// future.
     async fn advance(self, agents: &Agents) -> Self {
         let result = match &self {
             Self::Restore(key) => restore::advance(agents.in_namespace(&key.namespace), key).await,

@@ -28,6 +28,7 @@ pub(super) async fn advance(agents: Agents, key: &JobKey) -> Result<(), Error> {
     advance_phase(&driver, &restore).instrument(driver.span()).await
 }
 
+/// Runs one phase. A temporary error is returned, so that the phase is retried. Any other fails the restore.
 async fn advance_phase(driver: &Driver, restore: &Restore) -> Result<(), Error> {
     let work = async {
         match driver.transfer.phase {
@@ -45,7 +46,8 @@ async fn advance_phase(driver: &Driver, restore: &Restore) -> Result<(), Error> 
         return Ok(());
     }
 
-    // On the job's own node, there is no other data to return to, so the restore waits for it.
+    // If the target is down, a restore to another node fails, so that the job can return to its source. A
+    // restore on the job's own node has no such alternative, and waits for the node.
     let has_lost_target =
         driver.transfer.from != driver.transfer.to && !state.nodes.is_up(driver.transfer.to);
     if error.kind != Kind::Unavailable || has_lost_target {
@@ -66,7 +68,7 @@ impl Driver {
     /// Stops the job, and sets the data of its volumes aside.
     async fn empty(&self, restore: &Restore) -> Result<(), Error> {
         let node = self.transfer.to;
-        if let Some(user) = self.find_user(&self.agents.snapshot(), |_| true) {
+        if let Some(user) = self.find_alloc_using_volumes(&self.agents.snapshot(), |_| true) {
             self.report(format!("stopping {user}")).await?;
             self.until_unused(|_| true).await;
         }
@@ -81,6 +83,7 @@ impl Driver {
         self.step(Step::Emptied(kept.map(|(volume, _)| volume.clone()).collect())).await
     }
 
+    /// Waits for the restore job, or copies an old copy into the volume, and then finishes the restore.
     async fn fill_from_source(&self, restore: &Restore) -> Result<(), Error> {
         match (&restore.source, restore.run, restore.volumes.first()) {
             (Source::Job { key, .. }, Some(run), _) => self.follow_run(key, run).await?,
@@ -94,7 +97,8 @@ impl Driver {
         self.finish_restore(restore.allow_empty).await
     }
 
-    /// Reports the progress of a run until it ends.
+    /// Reports the progress of a run until it ends. Fails if the run does not succeed, or if the same reason
+    /// prevents its placement for `PLACEMENT_TIMEOUT`.
     async fn follow_run(&self, job: &JobKey, run: u64) -> Result<(), Error> {
         loop {
             let progress = run_progress(&self.agents.snapshot(), job, run);

@@ -211,6 +211,7 @@ fn list(global: &Global) -> Result<Exit, Failure> {
     })
 }
 
+/// Accepts the current content of the volumes as the job's data, and follows the job's start.
 fn accept(global: &Global, target: &str, follow: &FollowArgs) -> Result<Exit, Failure> {
     let name = global.key(target);
     let request = AcceptVolume { namespace: name.namespace.clone(), target: name.name.clone() };
@@ -225,6 +226,8 @@ fn accept(global: &Global, target: &str, follow: &FollowArgs) -> Result<Exit, Fa
     })
 }
 
+/// Deletes a volume. If it may be the last copy, the server reports a conflict and the user is asked to
+/// confirm, unless `last_copy` already allows the deletion.
 fn remove(global: &Global, name: &str, node: Option<&str>, last_copy: bool) -> Result<Exit, Failure> {
     let request =
         RemoveVolume { name: name.to_owned(), node: node.unwrap_or_default().to_owned(), last_copy };

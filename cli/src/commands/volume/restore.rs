@@ -135,7 +135,7 @@ fn submit_file(args: &Args, global: &Global, file: &str, target: &JobKey) -> Res
     let restore_index = find_restore_job(&jobs, target)
         .map_err(|error| Error { message: format!("{file}: {}", error.message), ..error })?;
 
-    jobs.iter().try_for_each(|job| check_name_is_free(global, &job.key))?;
+    jobs.iter().try_for_each(|job| check_replaceable(global, &job.key))?;
 
     for job in &mut jobs {
         submit_job(global, job, target)?;
@@ -181,8 +181,9 @@ fn list_backups(global: &Global, job: &JobKey, target: &JobKey) -> Result<(), Fa
     Ok(())
 }
 
-/// A restore file is submitted before the confirmation, so it may only replace the jobs of an earlier restore.
-fn check_name_is_free(global: &Global, key: &JobKey) -> Result<(), Failure> {
+/// Fails if an existing job with this key is a service or has a schedule. A restore file is submitted before
+/// the user confirms, so it must not replace such a job. Any other batch job may be replaced.
+fn check_replaceable(global: &Global, key: &JobKey) -> Result<(), Failure> {
     with_servers(global, async |servers| {
         let existing = match api_client::read::job_status(&servers, &key.namespace, &key.name, None).await {
             Err(error) if error.kind == Kind::NotFound => return Ok(()),
@@ -242,7 +243,8 @@ fn choose_backup(args: &Args, job: &Job) -> Result<BTreeMap<String, String>, Err
     Ok([(BACKUP.to_owned(), backup.ok_or_else(missing)?)].into())
 }
 
-/// Asks the user to confirm the plan, and pins the request to the node that the user has seen.
+/// Asks the user to confirm the plan, and pins the request to the node in that plan. Does nothing with
+/// `--yes`.
 fn ask_and_pin_node(
     args: &Args,
     global: &Global,

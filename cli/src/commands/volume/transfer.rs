@@ -17,6 +17,7 @@ use crate::output::{Out, Progress};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Starts a move and follows it. Asks before replacing an old copy on the node, unless `replace` is set.
 pub(super) fn move_to(
     global: &Global,
     target: &str,
@@ -39,6 +40,7 @@ pub(super) fn move_to(
     })
 }
 
+/// Cancels the job's transfer, and waits for its end. A canceled transfer ends in the phase `Failed`.
 pub(super) fn cancel(global: &Global, job: &str) -> Result<Exit, Failure> {
     let name = global.key(job);
     let JobKey { namespace, name: target } = name.clone();
@@ -98,7 +100,8 @@ pub(super) async fn follow_to_end(
     follow_start(servers, global, name, &view, &view.message, follow).await
 }
 
-/// Prints the result of a command, and waits until the job is healthy unless it is stopped.
+/// Prints the result of a command, and waits until the job is healthy. Does not wait for a stopped job, or
+/// with `--detach`.
 pub(super) async fn follow_start(
     servers: &Servers,
     global: &Global,

@@ -21,7 +21,7 @@ pub(super) use writer::{Writer, set_attributes};
 
 use crate::node::data_mark::{self, IGNORED};
 
-/// Each level of directories needs a descriptor.
+/// The maximum nesting of directories. It is limited because each level keeps a descriptor open.
 const MAX_DEPTH: usize = 256;
 /// The bits of a mode that `chmod` sets.
 pub(super) const PERMISSION_BITS: u32 = 0o7777;
@@ -81,7 +81,7 @@ impl Entry {
     /// Fails if the file could give a task privileges. `missing_grant` is the setting that would allow that, or `None`
     /// if the namespace has it.
     pub(super) fn check_allowed(&self, missing_grant: Option<&str>) -> io::Result<()> {
-        let Some(grant) = missing_grant else { return Ok(()) };
+        let Some(setting) = missing_grant else { return Ok(()) };
         let is_harmless = |name: &Vec<u8>| {
             name.starts_with(b"user.") || name.starts_with(b"system.posix_acl_") || is_local_attribute(name)
         };
@@ -96,7 +96,7 @@ impl Entry {
             }
             _ => return Ok(()),
         };
-        Err(io::Error::other(format!("{file} needs `{grant}` in the node's agent.yml")))
+        Err(io::Error::other(format!("{file} needs `{setting}` in the node's agent.yml")))
     }
 }
 
@@ -119,7 +119,8 @@ impl Inode {
         }
     }
 
-    /// Returns a path that leads to this file and no further, even if the file is a link or has been renamed.
+    /// Returns a path in `/proc` that refers to this file even after a rename. For a symbolic link, it refers
+    /// to the link itself.
     pub(super) fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
@@ -166,6 +167,7 @@ impl Inode {
         Ok(rustix::fs::syncfs(File::open(self.path())?)?)
     }
 
+    /// Returns the extended attributes that are copied with the file.
     fn xattrs(&self) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
         /// The kernel's limit for a value and for the list of names.
         const MAX_BYTES: usize = 64 << 10;
@@ -223,6 +225,7 @@ impl Root {
         Ok(Self { parent: Inode::open(parent)?, name: name.to_owned() })
     }
 
+    /// Opens the root. Fails unless it is a directory or a regular file.
     pub(super) fn inode(&self) -> io::Result<Inode> {
         let inode = self.parent.child(&self.name)?;
         match inode.metadata()? {
@@ -233,7 +236,8 @@ impl Root {
         }
     }
 
-    /// Visits all files, sorted by name, with each directory before its content. Files may vanish meanwhile.
+    /// Visits the volume's files, sorted by name, with each directory before its content. Skips sockets, and
+    /// files that are deleted before the walk reaches them.
     pub(super) fn walk(
         &self,
         cancel: &CancellationToken,
@@ -281,7 +285,8 @@ impl Root {
     }
 }
 
-/// Returns whether an extended attribute stays with its copy. Each node sets the SELinux labels itself.
+/// Returns whether moves and archives omit an extended attribute. Each node sets its own SELinux labels, and
+/// each copy has its own mark.
 fn is_local_attribute(name: &[u8]) -> bool {
     name == b"security.selinux" || data_mark::is_own_attribute(name)
 }

@@ -26,9 +26,9 @@ pub(in crate::volumes) struct Writer<'r> {
 struct Directory {
     name: OsString,
     inode: Inode,
-    /// The attributes are set last, because adding a file changes the time of its directory.
+    /// The attributes to set when the directory is closed. Adding a file would change its time again.
     entry: Option<Entry>,
-    /// The files that no entry has named yet.
+    /// In a mirror, the existing files that no entry has named yet. Closing the directory deletes them.
     surplus: BTreeSet<OsString>,
 }
 
@@ -43,8 +43,8 @@ impl<'r> Writer<'r> {
         Self { root, is_mirror: true, open: Vec::new() }
     }
 
-    /// Creates or updates a file. For a regular file, `fill` receives it with its final length, and in a mirror with its
-    /// previous content.
+    /// Creates or updates a file. For a regular file, `fill` writes the content. The file already has its
+    /// final length then, and still has its previous content if it could be reused.
     pub(in crate::volumes) fn put(
         &mut self,
         entry: Entry,
@@ -106,10 +106,10 @@ impl<'r> Writer<'r> {
     fn can_reuse(&self, old: &Metadata, kind: &Kind) -> bool {
         let is_root = self.open.is_empty();
         // A write would also change the file under its other names.
-        let is_writable = old.nlink() == 1 && old.mode() & OWNER_READ_WRITE == OWNER_READ_WRITE;
+        let can_overwrite = old.nlink() == 1 && old.mode() & OWNER_READ_WRITE == OWNER_READ_WRITE;
         match kind {
             Kind::Directory => old.is_dir(),
-            Kind::File(_) => old.is_file() && (is_root || (self.is_mirror && is_writable)),
+            Kind::File(_) => old.is_file() && (is_root || (self.is_mirror && can_overwrite)),
             _ => false,
         }
     }
@@ -118,7 +118,8 @@ impl<'r> Writer<'r> {
         self.open.last().map_or(&self.root.parent, |directory| &directory.inode)
     }
 
-    /// Opens the parents of `path`, exempts the file from deletion, and returns its name.
+    /// Makes the parent of `path` the current directory, closing and creating directories as needed. Exempts
+    /// the file from deletion, and returns its name.
     pub(in crate::volumes) fn keep(&mut self, path: &OsStr) -> io::Result<OsString> {
         let mut parents = names_in(path)?;
         parents.insert(0, &self.root.name);
@@ -168,7 +169,8 @@ impl<'r> Writer<'r> {
         Ok(())
     }
 
-    /// Completes and closes the directories below `depth`, the innermost first.
+    /// Closes the directories below `depth`, the innermost first: deletes their surplus files, and sets their
+    /// attributes.
     fn leave_to(&mut self, depth: usize) -> io::Result<()> {
         for Directory { inode, entry, surplus, .. } in self.open.drain(depth..).rev() {
             for name in &surplus {
@@ -197,7 +199,8 @@ fn names_in(path: &OsStr) -> io::Result<Vec<&OsStr>> {
     Ok(names)
 }
 
-/// Sets the owner first, because that clears the set-user-ID bit and the capabilities.
+/// Applies the owner, extended attributes, mode and time of `entry`. The owner comes first, because changing
+/// it clears the set-user-ID bit and the capabilities.
 pub(in crate::volumes) fn set_attributes(inode: &Inode, entry: &Entry) -> io::Result<()> {
     let path = inode.path();
     let meta = inode.metadata()?;

@@ -2,6 +2,9 @@
 //!
 //! Bindings belong to the job and survive new versions, stops and scale-downs. The current version decides
 //! whether a binding applies ([`JobRecord::bound_node`]).
+//!
+//! A *kept* volume is an anonymous Docker volume that the next allocation of the slot reuses. A *released*
+//! slot has lost its binding, and may start on another node without its data.
 
 use std::collections::BTreeSet;
 
@@ -126,7 +129,9 @@ impl JobRecord {
         for (name, spec) in current.job.groups.iter().filter(|(_, spec)| spec.has_local_data()) {
             let Some(old) = self.predecessor(previous, name, spec) else { continue };
 
-            // A group that returns under an earlier name has outdated bindings, unless it has data of its own.
+            // If a group is renamed back to an earlier name, the bindings under that name are outdated and
+            // may be overwritten. If any version had both groups, they are separate groups with their own
+            // data.
             let has_both = |job: &Job| job.groups.contains_key(name) && job.groups.contains_key(old);
             let is_renamed = !previous.job.groups.contains_key(name)
                 && !self.versions.iter().any(|version| has_both(&version.job));
@@ -182,8 +187,8 @@ impl JobRecord {
         })
     }
 
-    /// Returns whether an allocation writes to kept anonymous volumes. Until it has started, the answer is
-    /// that of its predecessors.
+    /// Returns whether an allocation writes to kept anonymous volumes. Until all its tasks have started, this
+    /// also counts the volumes that earlier allocations of its slot have reported.
     #[must_use]
     pub fn uses_kept_volumes(&self, alloc: &Alloc) -> bool {
         if alloc.kept_volumes().next().is_some() {
@@ -215,7 +220,8 @@ impl State {
             nodes.extend(waiting.map(|(.., node)| node));
         }
 
-        // Any other slot may be meant to share the volume of another group or job. A released one has not done so.
+        // Only released slots must avoid the data below: their own older copies, and the volumes of other
+        // slots. A new slot may be meant to share the volume of another group or job.
         for (slot, former_node) in record.volumes.released.iter().filter(|((name, _), _)| name == group) {
             let copies = self.volumes.all_unbound().filter(|(.., copy)| copy.tag.is_none());
             let earlier = copies.filter(|(.., copy)| copy.job == *record.key && copy.slot == *slot);
@@ -230,7 +236,7 @@ impl State {
         nodes
     }
 
-    /// Returns whether the slot of an allocation now has its data on another node.
+    /// Returns whether an allocation with local data is lost, and its slot is no longer bound to its node.
     #[must_use]
     pub fn is_superseded(&self, alloc: &Alloc) -> bool {
         let Some(record) = self.jobs.get(&alloc.job) else { return false };
@@ -238,8 +244,11 @@ impl State {
         alloc.lost && record.is_tied_to_data(alloc) && bound != Some(alloc.node)
     }
 
-    /// Returns the other replicas that must be healthy before a planned stop of a healthy allocation with data, which
-    /// nothing can replace. The result is empty if fewer than `migrate.max_parallel` are unavailable.
+    /// Returns the slot index and the node of each unavailable replica that delays a planned stop of `alloc`.
+    ///
+    /// This applies to a healthy service allocation with local data, because no replacement can start
+    /// elsewhere first. The result is empty if fewer than `migrate.max_parallel` replicas on other nodes are
+    /// unavailable.
     #[must_use]
     pub fn awaited_replicas(&self, alloc: &Alloc) -> Vec<(u32, NodeId)> {
         let Some(record) = self.jobs.get(&alloc.job) else { return Vec::new() };

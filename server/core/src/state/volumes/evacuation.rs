@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::{BoundVolume, Volumes};
 use crate::state::{Alloc, JobRecord, State};
 
-/// A drain that begins when no volume is bound to its node anymore.
+/// A drain that begins when no volume is bound to its node anymore. All fields but `replace` are passed to
+/// that drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evacuation {
     pub actor: String,
@@ -59,7 +60,7 @@ impl State {
         self.describe_awaited_replicas(occupant)
     }
 
-    /// Describes the result of [`Self::awaited_replicas`], unless it is empty.
+    /// Explains why `alloc` must keep running, by naming the first of its [`Self::awaited_replicas`], if any.
     #[must_use]
     pub fn describe_awaited_replicas(&self, alloc: &Alloc) -> Option<String> {
         let (index, node) = *self.awaited_replicas(alloc).first()?;

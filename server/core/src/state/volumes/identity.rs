@@ -95,7 +95,8 @@ impl State {
             volumes.extend(record.volumes.kept(group, index).map(|name| (record, name.clone())));
         }
 
-        // The backup of an empty volume would become the newest one.
+        // Volumes with `of` are verified too, or a backup job could save an emptied volume as the newest
+        // backup. A restore job is exempt, because it starts on an empty volume.
         for (name, owner, found) in self.borrowed_volumes(&record.key.namespace, spec).flatten() {
             if !matches!(spec.volumes[name].source, VolumeSource::Of { restore: true, .. }) {
                 volumes.push((owner, found.volume.source.name().to_owned()));

@@ -16,6 +16,7 @@ const MAX_CHOICES: usize = 10;
 /// A group and an index.
 pub type Slot = (String, u32);
 
+/// A volume of one slot, and the node that holds its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BoundVolume {
     pub slot: Slot,
@@ -81,7 +82,8 @@ impl State {
         Ok(all)
     }
 
-    /// Returns the volume of `target` that has `name` in the job file or on its node, or else its only volume.
+    /// Returns the volume of `target` that has `name` in the job file or on its node. Without `name`, all
+    /// volumes match.
     ///
     /// # Errors
     /// `not_found` if no volume matches, and `invalid` if several do.
@@ -136,7 +138,8 @@ impl State {
         })
     }
 
-    /// Returns `spec` as an agent needs it: with the real source of each volume that has `of` and is on `node`.
+    /// Returns `spec` as an agent needs it: with the real source of each volume that has `of` and is on
+    /// `node`. Returns `None` if there is no such volume.
     #[must_use]
     pub fn with_borrowed_volumes(&self, namespace: &str, spec: &Group, node: NodeId) -> Option<Group> {
         let mut resolved = None;
@@ -144,7 +147,8 @@ impl State {
         for (name, _, found) in borrowed.filter(|(_, _, found)| found.node == node) {
             let own = resolved.get_or_insert_with(|| spec.clone()).volumes.get_mut(name)?;
             own.source = found.volume.source;
-            // A backup of a newly created volume would succeed, and be empty.
+            // The agent does not create a missing external volume. If it did, a backup job would save an
+            // empty volume and report success.
             own.docker.external = own.is_docker();
         }
         resolved

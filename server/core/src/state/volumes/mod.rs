@@ -27,7 +27,7 @@ use super::codec::rows;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Volumes {
-    /// By the name or path of the volume, and by node.
+    /// The data that no slot is bound to, by the name or path of the volume, and by node.
     #[serde(with = "rows")]
     unbound: OrdMap<(String, NodeId), Arc<UnboundVolume>>,
     /// The drains that wait until the volumes of their nodes have moved.
@@ -47,5 +47,6 @@ pub struct JobVolumes {
     /// The node that each released slot was bound to, until the slot has data again.
     #[serde(with = "rows")]
     released: OrdMap<Slot, NodeId>,
+    /// The latest transfer. It stays after its end, so that clients can read the result.
     transfer: Option<Arc<Transfer>>,
 }

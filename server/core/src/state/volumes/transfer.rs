@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Slot;
 use crate::state::{Alloc, JobRecord, Rejection, State};
 
+/// A move, an export with `--stop`, an import or a restore. A job has at most one at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
     pub id: u64,
@@ -37,8 +38,9 @@ pub struct Restore {
     pub source: Source,
     /// The volumes that are emptied and filled. On another node, these are all volumes of the transfer.
     pub volumes: Vec<Volume>,
-    /// Names the data that they held before.
+    /// The previous data of each volume is kept as the old copy `VOLUME@TAG`.
     pub tag: String,
+    /// Whether the restore may finish although a volume is empty.
     pub allow_empty: bool,
     /// Whether the job was stopped at the beginning, and starts after a success.
     pub starts_job: bool,
@@ -91,6 +93,7 @@ pub enum Phase {
     Failed,
 }
 
+/// The last writer of a volume in a restore. The restore can finish only if all writers are `Completed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Writer {
     /// An allocation that mounts the volume with `of`, and has not completed.
@@ -100,6 +103,7 @@ pub enum Writer {
     Completed,
 }
 
+/// A change to a transfer, which the leader commits through Raft.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
     Begin(Transfer),
@@ -113,9 +117,10 @@ pub enum Step {
     Emptied(Vec<Volume>),
     /// Ends [`Phase::Reverting`].
     Reverted,
-    /// Lets the slots run again, on this data on the target.
+    /// Ends the transfer, and lets the slots run again. Holds the new identities of the volumes on the
+    /// target.
     Finish(DataIds),
-    /// Returns the slots to the data that they had before.
+    /// Aborts the transfer with this cause. A restore first tries to put the previous data back.
     Fail(String),
 }
 
@@ -152,7 +157,8 @@ impl Transfer {
         is_manual && matches!(self.phase, Phase::Restoring | Phase::Importing)
     }
 
-    /// Returns whether a restore has left the slots' data as it was, or replaced it completely.
+    /// Returns whether the slots stay on their node, and every write that has begun in the restore has
+    /// completed.
     #[must_use]
     pub fn has_intact_data(&self) -> bool {
         self.from == self.to && self.writers.values().all(|writer| *writer == Writer::Completed)
@@ -235,8 +241,8 @@ impl JobRecord {
         self.reject_if_transferring()
     }
 
-    /// Changes the pins of the slots' groups from one node to another. A pin has a node's name or ID. This includes the
-    /// earlier versions, which could not start after a revert otherwise.
+    /// Changes the pins of the slots' groups from one node to another. A pin is `placement.node`, with a
+    /// node's name or ID. Earlier versions change too, because they could otherwise not start after a revert.
     pub(crate) fn move_pins(&mut self, slots: &BTreeSet<Slot>, from: NodeId, from_name: &str, to_name: &str) {
         for version in &mut self.versions {
             for (name, _) in slots {

@@ -11,7 +11,7 @@ use super::{Slot, Volumes};
 use crate::state::State;
 use crate::state::table::for_each_value;
 
-/// Data on a node that no slot is bound to. It stays until `minijob volume rm`.
+/// Data on a node that no slot is bound to. The user can delete it with `minijob volume rm`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnboundVolume {
     pub job: JobKey,
@@ -24,11 +24,12 @@ pub struct UnboundVolume {
     pub tag: Option<String>,
 }
 
+/// The reason why no slot is bound to the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unbound {
     /// The slot has moved to another node with all this data.
     Old,
-    /// The slot has gone on without this data, so no other copy may have the last writes.
+    /// The slot has continued without this data, so this may be the only copy of its last writes.
     Replaced,
     /// A move to this node has not finished.
     Incomplete,
@@ -52,7 +53,7 @@ impl Volumes {
 }
 
 impl State {
-    /// Returns the node on which the slot of an unbound copy has that volume now.
+    /// Returns the node to which the slot that left this copy is bound now.
     #[must_use]
     pub fn successor_of(&self, copy: &UnboundVolume) -> Option<NodeId> {
         let record = self.jobs.get(&copy.job)?;
@@ -73,8 +74,11 @@ impl State {
         }
     }
 
-    /// Records that a job has left its data behind, so that no later copy continues the old copies from its moves.
-    pub(super) fn end_lineage(&mut self, job: &JobKey) {
+    /// Changes the job's `Old` copies to `Replaced`, after its current data was replaced or given up.
+    ///
+    /// An `Old` copy is safe to delete, because a move has carried all its data to the current volume.
+    /// Without that volume's data, the old copy may be the last one.
+    pub(super) fn mark_old_copies_replaced(&mut self, job: &JobKey) {
         for_each_value(&mut self.volumes.unbound, |copy| {
             if copy.job == *job && copy.reason == Unbound::Old {
                 Arc::make_mut(copy).reason = Unbound::Replaced;
@@ -82,8 +86,8 @@ impl State {
         });
     }
 
-    /// Returns whether a released slot may start on this copy again. That requires that all released slots of its group
-    /// have left `node`, because otherwise they could get each other's data.
+    /// Returns whether a released slot may start on this copy again. All released slots of its group must
+    /// have been bound to `node`, because otherwise they could get each other's data.
     fn may_return_to(&self, copy: &UnboundVolume, node: NodeId) -> bool {
         let Some(released) = self.jobs.get(&copy.job).map(|record| &record.volumes.released) else {
             return false;

@@ -62,33 +62,34 @@ impl State {
         }
     }
 
-    /// Keeps track of the data of a job that is about to be removed.
+    /// Records the volumes of a job that is about to be purged as unbound data, so that users can still find
+    /// them.
     pub(in crate::state) fn unbind_purged_volumes(&mut self, key: &JobKey) {
         let Some(record) = self.jobs.get(key).cloned() else { return };
-        self.end_lineage(key);
+        self.mark_old_copies_replaced(key);
 
         let restore = record.active_transfer().filter(|transfer| transfer.phase.is_restore());
         for bound in self.bound_volumes(&record) {
             if restore
                 .is_some_and(|transfer| transfer.slots.contains(&bound.slot) && !transfer.has_intact_data())
             {
-                self.unbind(key, bound, Unbound::Uncertain);
+                self.record_unbound_volume(key, bound, Unbound::Uncertain);
             } else if self.volumes.unbound.len() < MAX_UNBOUND {
-                self.unbind(key, bound, Unbound::Purged);
+                self.record_unbound_volume(key, bound, Unbound::Purged);
             }
         }
 
         for dropped in record.dropped_volumes(&record.current().job) {
-            let is_listed = self.volumes.unbound.contains_key(&dropped.location())
+            let is_recorded_or_used = self.volumes.unbound.contains_key(&dropped.location())
                 || !self.users_of(dropped.node, &dropped.volume.source).is_empty();
-            if !is_listed && self.volumes.unbound.len() < MAX_UNBOUND {
-                self.unbind(key, dropped, Unbound::Purged);
+            if !is_recorded_or_used && self.volumes.unbound.len() < MAX_UNBOUND {
+                self.record_unbound_volume(key, dropped, Unbound::Purged);
             }
         }
     }
 
-    /// Lists a volume as unbound data. A copy of unknown content gets no identity.
-    pub(super) fn unbind(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
+    /// Records a volume as unbound data. A copy of unknown content gets no identity.
+    pub(super) fn record_unbound_volume(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
         let location = bound.location();
         let id = self.jobs.get(job).and_then(|record| record.volumes.ids.get(&location).copied());
 
@@ -161,7 +162,7 @@ impl State {
         let location = (name, node);
         self.volumes.unbound.remove(&location);
         for key in self.jobs.keys_where(|record| record.volumes.ids.contains_key(&location)) {
-            self.end_lineage(&key);
+            self.mark_old_copies_replaced(&key);
             if let Some(record) = self.jobs.get_mut(&key) {
                 record.volumes.ids.remove(&location);
             }
@@ -216,8 +217,8 @@ impl State {
             selected.map(|(group, index, node)| SlotBinding { group: group.to_owned(), index, node });
         let (filled, free): (Vec<_>, Vec<_>) = selected.partition(is_filled);
 
-        // Otherwise only some bindings would change, and the operator would not notice until the other slots
-        // block.
+        // Refuse while a selected slot is still stopping. Skipping it would change only some of the bindings,
+        // and the operator would not notice until that slot fails to start.
         let is_stopping = |alloc: &Alloc| record.stopped || alloc.desired != Desired::Run;
         let mut occupants =
             filled.iter().filter_map(|binding| self.occupant(record, &binding.group, binding.index));
@@ -245,7 +246,8 @@ impl State {
         Ok(self.job_written(key, !moved.is_empty()))
     }
 
-    /// `moved` has the bindings as they were before.
+    /// Binds the `moved` slots to `to`, or releases them if it is `None`, and records the data that they
+    /// leave behind. `moved` has the bindings as they were before.
     fn change_bindings(
         &mut self,
         key: &JobKey,
@@ -276,7 +278,7 @@ impl State {
             self.record(changes, EventDraft::warning(EventKind::DataMoved, subject, text));
         }
         if !moved.is_empty() {
-            self.end_lineage(key);
+            self.mark_old_copies_replaced(key);
             changes.jobs.insert(key.clone());
         }
 
@@ -301,8 +303,8 @@ impl State {
         }
     }
 
-    /// Lists each of a job's earlier volumes as an old copy if no slot of any job is bound to it anymore, and forgets
-    /// its identity if no slot of this job is.
+    /// Updates the records of the volumes that a job had `before` a rebinding. A volume that no job is bound
+    /// to anymore becomes an old copy. This job forgets the identity of each volume that it has left.
     fn leave_volumes(&mut self, key: &JobKey, before: Vec<BoundVolume>) {
         let mut bound_by_any = Vec::new();
         let mut bound_by_job = Vec::new();
@@ -315,9 +317,9 @@ impl State {
             }
         }
 
-        // `unbind` copies the identity, so it comes first.
+        // `record_unbound_volume` copies the identity, so it comes first.
         for left in before.iter().filter(|left| !bound_by_any.contains(&left.location())) {
-            self.unbind(key, left.clone(), Unbound::Replaced);
+            self.record_unbound_volume(key, left.clone(), Unbound::Replaced);
         }
 
         let Some(record) = self.jobs.get_mut(key) else { return };

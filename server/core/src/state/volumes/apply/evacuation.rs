@@ -10,7 +10,8 @@ use crate::state::volumes::{Evacuation, Transfer};
 use crate::state::{Changes, DrainStep, State};
 
 impl State {
-    /// Replaces an earlier evacuation of the node. Always returns `true`, for a changed state.
+    /// Records an evacuation of the node, replacing any earlier one. Always returns `true`: the state has
+    /// changed.
     pub(in crate::state) fn begin_evacuation(
         &mut self,
         node: NodeId,
@@ -27,7 +28,8 @@ impl State {
         true
     }
 
-    /// Begins no further move, and clears the report of a failed one. Returns whether there was an evacuation.
+    /// Removes the node's evacuation, and clears the condition of a failed drain. A running move continues.
+    /// Returns whether there was an evacuation.
     pub(in crate::state) fn cancel_evacuation(&mut self, node: NodeId, changes: &mut Changes) -> bool {
         self.set_condition(node, NodeStatus::DRAIN_FAILED, None, changes);
         self.volumes.evacuations.remove(&node).is_some()
@@ -40,7 +42,8 @@ impl State {
         }
     }
 
-    /// Begins the drain, or raises a node condition, because nobody may be watching the command anymore.
+    /// Ends an evacuation, and begins the drain. After a `failure`, it raises a node condition instead,
+    /// because the user may no longer be watching the command.
     pub(in crate::state) fn end_evacuation(
         &mut self,
         node: NodeId,

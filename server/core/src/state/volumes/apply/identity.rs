@@ -25,8 +25,8 @@ impl State {
         self.note_restore_result(after.id);
     }
 
-    /// Records the data of the volumes that an allocation has used for the first time. A report never changes a known
-    /// identity.
+    /// Records the identities of the volumes that an allocation has used for the first time, and forgets
+    /// those of the anonymous volumes that it no longer uses. A report never replaces a known identity.
     fn observe_data(&mut self, id: AllocId, mut reported: DataIds, changes: &mut Changes) {
         if reported.is_empty() {
             return;
@@ -82,13 +82,14 @@ impl State {
         if let Some(record) = self.jobs.get_mut(key) {
             record.volumes.set_ids(node, ids);
         }
-        self.end_lineage(key);
+        self.mark_old_copies_replaced(key);
         self.retry_slots(key, |alloc| alloc.node == node && alloc.lacks_data(), changes);
         changes.nodes.node(node);
         Ok(self.job_written(key, true))
     }
 
-    /// Gives the selected allocations' slots a new start, without the backoff from their failures on other data.
+    /// Restarts the selected allocations' slots without the backoff from their failures on the previous data.
+    /// Also clears the halts of all groups of the job.
     pub(super) fn retry_slots(
         &mut self,
         key: &JobKey,

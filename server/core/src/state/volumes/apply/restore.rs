@@ -13,7 +13,7 @@ const ACTOR: &str = "volume restore";
 pub(super) const UNKNOWN_DATA: DataId = DataId { mark: Some(0), file_system: Some(0) };
 
 impl State {
-    /// Checks what must not fail after the job has stopped.
+    /// Checks the preconditions of a restore, so that the job is not stopped for a restore that cannot begin.
     ///
     /// # Errors
     /// If the restore job would not accept the run, or if a manual restore would have to stop the job.
@@ -21,13 +21,17 @@ impl State {
         match transfer.restore.as_ref().map(|restore| &restore.source) {
             None | Some(Source::Manual) => self.check_unused(record, transfer),
             // The run starts only in a copy of the state, as a test.
-            Some(source) => self.clone().start_source(source, &mut Changes::default()).map(drop),
+            Some(source) => self.clone().start_restore_run(source, &mut Changes::default()).map(drop),
         }
     }
 
-    /// Starts the run that fills the volumes, and returns its ID. Each restore has a run of its own, so the success
-    /// of an earlier one proves nothing.
-    fn start_source(&mut self, source: &Source, changes: &mut Changes) -> Result<Option<u64>, Rejection> {
+    /// If the source is a job, cancels its waiting runs, starts a new run, and returns that run's ID. Each
+    /// restore has its own run, so that an earlier success cannot count for it.
+    fn start_restore_run(
+        &mut self,
+        source: &Source,
+        changes: &mut Changes,
+    ) -> Result<Option<u64>, Rejection> {
         let Source::Job { key, parameters } = source else { return Ok(None) };
         self.cancel_waiting_runs(key, changes);
         match self.start_run(key, parameters.clone(), None, ACTOR.to_owned(), changes)? {
@@ -36,7 +40,9 @@ impl State {
         }
     }
 
-    /// Binds the slots to the emptied volumes. `kept` are those that had data.
+    /// Enters `Phase::Restoring`: starts the run of the restore job if there is one, records the previous
+    /// data as old copies, and binds the slots to the target. `kept` are the volumes whose data was set
+    /// aside.
     pub(super) fn begin_filling(
         &mut self,
         record: &JobRecord,
@@ -48,13 +54,13 @@ impl State {
         let to = self.require_node(transfer.to)?.identity.name.clone();
         self.check_unused(record, &transfer)?;
         if let Some(restore) = &mut transfer.restore {
-            restore.run = self.start_source(&restore.source, changes)?;
+            restore.run = self.start_restore_run(&restore.source, changes)?;
         }
 
-        self.list_old_copies(key, &transfer, kept);
+        self.record_old_copies(key, &transfer, kept);
         if transfer.from != transfer.to {
             self.switch_node(key, &transfer, transfer.from, transfer.to);
-            self.list_copy(key, &transfer, transfer.from, Unbound::Replaced);
+            self.record_unbound_copies(key, &transfer, transfer.from, Unbound::Replaced);
         }
         Ok(Transfer {
             phase: Phase::Restoring,
@@ -63,8 +69,8 @@ impl State {
         })
     }
 
-    /// Lists the data that the restore has set aside from `volumes`.
-    fn list_old_copies(&mut self, key: &JobKey, transfer: &Transfer, volumes: &[Volume]) {
+    /// Records the data that the restore has set aside from `volumes` as unbound copies named `VOLUME@TAG`.
+    fn record_old_copies(&mut self, key: &JobKey, transfer: &Transfer, volumes: &[Volume]) {
         let Some(restore) = &transfer.restore else { return };
         let bound = self.jobs.get(key).map(|record| self.bound_volumes(record)).unwrap_or_default();
         for volume in volumes {
@@ -82,7 +88,8 @@ impl State {
         }
     }
 
-    /// Lets the job start at once, and describes the result.
+    /// Clears the backoff of the restored slots, and starts a stopped job if the restore asks for that.
+    /// Returns the message for the user.
     pub(super) fn finish_restore(
         &mut self,
         key: &JobKey,
@@ -110,12 +117,13 @@ impl State {
         }
 
         let is_restored = |alloc: &Alloc| transfer.slots.contains(&(alloc.group.to_string(), alloc.index));
-        self.end_lineage(key);
+        self.mark_old_copies_replaced(key);
         self.retry_slots(key, is_restored, changes);
         Ok(message)
     }
 
-    /// Has the previous data put back. Ends the restore without that if its node is down, or if that has failed too.
+    /// Records the cause, and enters `Phase::Reverting`, in which the leader puts the previous data back.
+    /// Ends the restore instead if the target is down, or if reverting itself has failed.
     pub(super) fn fail_restore(
         &mut self,
         key: &JobKey,
@@ -135,8 +143,8 @@ impl State {
         Transfer { phase: Phase::Reverting, message, ..transfer }
     }
 
-    /// Returns the slots to their previous data if it still exists. `is_reverted` means that the restore's node has
-    /// the same data as before.
+    /// Ends a restore as failed. The slots return to their previous data if it is available, and otherwise
+    /// cannot start. `is_reverted` means that the target has the same data as before the restore.
     pub(super) fn end_failed_restore(
         &mut self,
         key: &JobKey,
@@ -155,19 +163,19 @@ impl State {
                 self.volumes.unbound.remove(&(restore.old_copy(volume), to));
             }
         } else if self.nodes.get(&to).is_some() {
-            self.list_old_copies(key, &transfer, &restore.volumes);
-            self.list_copy(key, &transfer, to, Unbound::Uncertain);
+            self.record_old_copies(key, &transfer, &restore.volumes);
+            self.record_unbound_copies(key, &transfer, to, Unbound::Uncertain);
         }
 
         let has_previous_data = if from == to { is_reverted } else { self.nodes.get(&from).is_some() };
         let result = if has_previous_data {
             self.switch_node(key, &transfer, to, from);
-            self.settle_on(key, &transfer, from, DataIds::new());
+            self.record_current_data(key, &transfer, from, DataIds::new());
             format!("the job keeps its previous data on {}", self.node_name(from))
         } else {
             let unknown =
                 restore.volumes.iter().map(|volume| (volume.source.name().to_owned(), UNKNOWN_DATA));
-            self.settle_on(key, &transfer, to, unknown.collect());
+            self.record_current_data(key, &transfer, to, unknown.collect());
             "the job cannot start until you repeat it".to_owned()
         };
 
@@ -184,7 +192,8 @@ impl State {
             let Some(restore) = &mut transfer.restore else { continue };
 
             "the cluster was restored from a snapshot".clone_into(&mut restore.failure);
-            // In the other phases, the job may have run on the target since, so it must not return to the source.
+            // If the volumes were being filled, the restore may have finished after the snapshot, and the job
+            // may have run on the target. Forget the source, so that the job cannot return to outdated data.
             if transfer.phase != Phase::Emptying && transfer.phase != Phase::Reverting {
                 transfer.from = transfer.to;
             }

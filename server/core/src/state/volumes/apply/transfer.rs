@@ -22,10 +22,11 @@ impl State {
         changes: &mut Changes,
     ) -> ApplyResult {
         let record = self.require_job(key)?.clone();
-        let is_event = matches!(step, Step::Begin(_) | Step::Finish(_) | Step::Fail(_) | Step::Reverted);
-        let next = self.next_transfer(&record, key, id, step, changes)?;
+        let begins_or_ends =
+            matches!(step, Step::Begin(_) | Step::Finish(_) | Step::Fail(_) | Step::Reverted);
+        let next = self.apply_transfer_step(&record, key, id, step, changes)?;
 
-        if is_event {
+        if begins_or_ends {
             let severity = if next.phase == Phase::Failed { Severity::Warning } else { Severity::Info };
             let text = format!("job `{key}`: {}", next.message);
             let event = EventDraft::info(EventKind::DataMoved, Subject::job(key), text);
@@ -34,7 +35,7 @@ impl State {
 
         if let Some(record) = self.jobs.get_mut(key) {
             // The time of a transfer must not count against the progress deadline.
-            if is_event && record.current().deployment.status() == DeploymentStatus::Running {
+            if begins_or_ends && record.current().deployment.status() == DeploymentStatus::Running {
                 record.deployment_mut().progress_at = self.now;
             }
             record.volumes.transfer = Some(Arc::new(next));
@@ -44,7 +45,7 @@ impl State {
     }
 
     /// Returns the transfer after `step`, and makes the step's changes to the bindings and the unbound volumes.
-    fn next_transfer(
+    fn apply_transfer_step(
         &mut self,
         record: &JobRecord,
         key: &JobKey,
@@ -58,7 +59,7 @@ impl State {
             (Step::Advance(phase, message), Some(active)) if active.phase.is_move() => {
                 // From now on, the move writes to the target.
                 if active.phase == Phase::Checking {
-                    self.list_copy(key, &active, active.to, Unbound::Incomplete);
+                    self.record_unbound_copies(key, &active, active.to, Unbound::Incomplete);
                 }
                 Ok(Transfer { phase, message, ..active })
             }
@@ -125,7 +126,7 @@ impl State {
             Phase::Switching => {
                 self.check_plan(record, &transfer)?;
                 self.switch_node(key, &transfer, transfer.from, transfer.to);
-                self.list_copy(key, &transfer, transfer.from, Unbound::Old);
+                self.record_unbound_copies(key, &transfer, transfer.from, Unbound::Old);
                 format!("volumes moved to {to}; the old copy stays on {from} until `minijob volume rm`")
             }
             Phase::Exporting => "export finished".to_owned(),
@@ -141,7 +142,7 @@ impl State {
             message += &format!("; the job is now pinned to {to}, so update `node` if its file sets it");
         }
 
-        self.settle_on(key, &transfer, transfer.to, ids);
+        self.record_current_data(key, &transfer, transfer.to, ids);
         Ok(Transfer { phase: Phase::Done, message, ..transfer })
     }
 
@@ -150,7 +151,8 @@ impl State {
         let from = self.node_name(transfer.from);
         let noun = match transfer.phase {
             Phase::Exporting => "export",
-            // The user must be able to go on without this node. Its agent has removed the mark of half-replaced data.
+            // If the node is down, even an incomplete import may end, so that the user can restore elsewhere.
+            // The job cannot start on half-replaced data, because the agent removes the mark first.
             Phase::Restoring | Phase::Importing if !self.nodes.is_up(transfer.to) => "import",
             Phase::Restoring | Phase::Importing => {
                 check_complete(&transfer)?;
@@ -162,7 +164,8 @@ impl State {
         Ok(Transfer { phase: Phase::Failed, message, ..transfer })
     }
 
-    /// Fails if the state has changed since the transfer was planned.
+    /// Fails if the job's version or the affected slots have changed since the transfer was planned, or if
+    /// the target node no longer exists.
     fn check_plan(&self, record: &JobRecord, transfer: &Transfer) -> Result<(), Rejection> {
         let is_planned = |bound: &BoundVolume| {
             bound.node == transfer.from
@@ -200,8 +203,15 @@ impl State {
         record.move_pins(&transfer.slots, from, &from_name, &to_name);
     }
 
-    /// Makes the volumes on `node` the only ones on which the slots may run. `ids` are their new identities.
-    pub(super) fn settle_on(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, ids: DataIds) {
+    /// Records the volumes on `node` as the job's current data: removes them from the unbound volumes, and
+    /// replaces the outdated identities with `ids`. The bindings do not change.
+    pub(super) fn record_current_data(
+        &mut self,
+        key: &JobKey,
+        transfer: &Transfer,
+        node: NodeId,
+        ids: DataIds,
+    ) {
         let Some(record) = self.jobs.get_mut(key) else { return };
         for volume in &transfer.volumes {
             self.volumes.unbound.remove(&(volume.source.name().to_owned(), node));
@@ -220,18 +230,25 @@ impl State {
         record.volumes.set_ids(node, ids);
     }
 
-    /// Lists the volumes of a transfer on `node` as unbound data.
-    pub(super) fn list_copy(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, reason: Unbound) {
+    /// Records the volumes of a transfer on `node` as unbound data.
+    pub(super) fn record_unbound_copies(
+        &mut self,
+        key: &JobKey,
+        transfer: &Transfer,
+        node: NodeId,
+        reason: Unbound,
+    ) {
         let bound = self.jobs.get(key).map(|record| self.bound_volumes(record)).unwrap_or_default();
         for volume in transfer.volumes.iter().cloned() {
             let user = bound.iter().find(|user| user.volume == volume && transfer.slots.contains(&user.slot));
             // No slot is bound to a path that the job only reads.
             let slot = user.map(|user| &user.slot).or(transfer.slots.first()).cloned().unwrap_or_default();
-            self.unbind(key, BoundVolume { slot, node, name: String::new(), volume }, reason);
+            self.record_unbound_volume(key, BoundVolume { slot, node, name: String::new(), volume }, reason);
         }
     }
 
-    /// Ends the work that the leader was doing for a job. The next leader continues a restore.
+    /// Fails the job's move or export, or records that its import has ended with an unknown result. A restore
+    /// stays active, because any leader can continue it.
     pub(in crate::state) fn interrupt_transfer(&mut self, key: &JobKey, cause: &str, changes: &mut Changes) {
         let Some(transfer) = self.jobs.get(key).and_then(|record| record.active_transfer()) else { return };
         let step = match transfer.writers.iter().find(|(_, writer)| **writer == Writer::Import) {
@@ -249,7 +266,8 @@ impl State {
         }
     }
 
-    /// Ends all transfers and evacuations after the cluster was restored from a backup.
+    /// Interrupts the transfers, and ends the restores and evacuations, after the cluster was restored from a
+    /// backup.
     pub(in crate::state) fn interrupt_restored_transfers(&mut self, changes: &mut Changes) {
         self.interrupt_transfers("the cluster was restored from a backup", changes);
         self.abandon_restores(changes);
@@ -283,7 +301,8 @@ impl State {
         }
     }
 
-    /// Records the success of such an allocation, which may be garbage collected before the restore is finished.
+    /// If the allocation has completed, marks its writes to restored volumes as completed. The transfer
+    /// stores this, because the allocation may be garbage collected before the restore is finished.
     pub(in crate::state) fn note_restore_result(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get(id).filter(|alloc| alloc.state == AllocState::Complete) else {
             return;
