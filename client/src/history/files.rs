@@ -1,4 +1,5 @@
-//! The files of one tier. Each is named after its first second, and is a sequence of frames with one period each.
+//! The files of one tier, which is one resolution of the usage history. Each file is named after the Unix time
+//! at which it starts, and is a sequence of frames with one period each.
 //!
 //! A frame is a marker, the length and the CRC-32 of its content, and the content. A reader searches for the marker, so
 //! a torn or damaged frame loses only its own period.
@@ -26,6 +27,7 @@ pub(super) struct StoredPeriod {
     pub(super) subjects: Vec<StoredSubject>,
 }
 
+/// The encoded usage of one subject: the node, a disk, a task or a route.
 #[derive(Message)]
 pub(super) struct StoredSubject {
     #[prost(bytes = "bytes", tag = "1")]
@@ -41,6 +43,7 @@ pub(super) struct Files {
 }
 
 impl Files {
+    /// Appends a period to the file that covers its start. Removes surplus files before it creates a new one.
     pub(super) fn append(&self, period: &UsagePeriod) -> io::Result<()> {
         let path = self.path(period.start - period.start % self.tier.file);
         if !path.exists() {
@@ -56,7 +59,8 @@ impl Files {
         file.write_all(&frame)
     }
 
-    /// Keeps the files that are closest to `now`. Deleting by age would lose everything when the clock jumps ahead.
+    /// Keeps as many files as the tier's retention needs, choosing the closest to `now`, and deletes the
+    /// others. Deleting by age would lose everything when the clock jumps ahead.
     fn remove_surplus(&self, now: u64) {
         let mut starts = self.starts();
         starts.sort_by_key(|start| start.abs_diff(now));

@@ -11,6 +11,7 @@ use super::sampler::TaskReading;
 
 type Value = fn(&TaskReading) -> Option<f64>;
 
+/// The name, type, help text and value of each metric. A task whose value is `None` is left out.
 #[rustfmt::skip]
 const METRICS: [(&str, MetricType, &str, Value); 6] = [
     ("container_cpu_usage_seconds", Counter, "CPU time of the current attempt.",

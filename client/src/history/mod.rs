@@ -30,8 +30,9 @@ const WRITE_PROBLEM_DELAY: Duration = Duration::from_secs(15 * 60);
 /// A handle to the history. Clones share it.
 #[derive(Clone, Debug)]
 pub struct History {
-    /// Only blocking threads take this lock.
+    /// The lock is held during disk I/O, so take it only on a blocking thread.
     store: Arc<Mutex<Store>>,
+    /// The latest readings, which the Prometheus metrics expose.
     tasks: watch::Sender<Vec<TaskReading>>,
     /// The monitor of the disks publishes its probes here.
     pub disks: watch::Sender<Vec<Disk>>,
@@ -74,8 +75,10 @@ impl History {
             self.tasks.send_replace(sampler.readings());
 
             let history = self.clone();
-            let error = context.run_blocking(move || history.store.lock().add(sample)).await.ok().flatten();
-            let problem = error
+            let added = context.run_blocking(move || history.store.lock().add(sample)).await;
+            // `Ok` holds the write error, if there is one. `Err` means that `add` has panicked.
+            let write_error: Option<String> = added.unwrap_or_default();
+            let problem = write_error
                 .map(|error| Problem::new(format!("cannot be written: {error}")).after(WRITE_PROBLEM_DELAY));
             context.conditions.set("usage history", problem);
         }

@@ -26,6 +26,7 @@ use crate::runner::tasks::perform::{Context, attempt_id};
 /// The time in which the drivers must measure all tasks that have no cgroups of their own.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The allocation and the task's name.
 type TaskId = (AllocId, String);
 
 /// The counters of a task's current attempt.
@@ -35,32 +36,37 @@ pub(super) struct TaskReading {
     pub(super) name: String,
     pub(super) spec: Arc<Spec>,
     pub(super) usage: CgroupUsage,
-    /// The kills in all attempts.
+    /// The number of out-of-memory kills in all attempts.
     pub(super) oom_kills: u64,
-    /// The limit at which the latest kill happened, or 0.
+    /// The memory limit that caused the latest kill. 0 if there was no kill, or if the task's limit was not
+    /// the cause.
     killed_at_bytes: u64,
     attempt: u32,
     /// 0 unless the task is running.
     pid: u32,
 }
 
+/// Keeps the previous readings, because usage is the difference between two readings.
 pub(super) struct Sampler {
-    at: Instant,
+    sampled_at: Instant,
     host: Option<Reading>,
     tasks: BTreeMap<TaskId, TaskReading>,
+    /// The condition of each task that is near its memory limit. Dropping an entry clears the condition.
     near_limit: BTreeMap<TaskId, Scoped>,
 }
 
 impl Sampler {
     pub(super) fn new() -> Self {
-        Self { at: Instant::now(), host: None, tasks: BTreeMap::new(), near_limit: BTreeMap::new() }
+        Self { sampled_at: Instant::now(), host: None, tasks: BTreeMap::new(), near_limit: BTreeMap::new() }
     }
 
+    /// Returns the latest readings of the tasks whose CPU time could be measured.
     pub(super) fn readings(&self) -> Vec<TaskReading> {
         self.tasks.values().filter(|task| task.usage.cpu_us.is_some()).cloned().collect()
     }
 
-    /// Returns the usage since the previous call, or `None` for the first one.
+    /// Takes new readings, updates the memory conditions, and returns the usage since the previous readings.
+    /// Returns `None` on the first call, and if the tasks cannot be read.
     pub(super) async fn sample(
         &mut self,
         context: &Context,
@@ -71,13 +77,13 @@ impl Sampler {
         let read =
             move || (Instant::now(), Reading::now(), Vec::from_iter(views.values().flat_map(read_tasks)));
         let (now, host, mut tasks) = context.run_blocking(read).await.ok()?;
-        // A task whose driver does not answer in time has a gap.
-        timeout_at(now + DRIVER_TIMEOUT, ask_drivers(context, &mut tasks)).await.ok();
+        // The timeout is not an error: the tasks that were not measured in time get a gap in their history.
+        timeout_at(now + DRIVER_TIMEOUT, fill_in_from_drivers(context, &mut tasks)).await.ok();
 
-        let elapsed = now - std::mem::replace(&mut self.at, now);
+        let elapsed = now - std::mem::replace(&mut self.sampled_at, now);
         let tasks = tasks.into_iter().map(|task| ((task.alloc, task.name.clone()), task)).collect();
         let before = std::mem::replace(&mut self.tasks, tasks);
-        // The first call ends here.
+        // The first call returns here, because it has no earlier reading to compare with.
         let host_before = self.host.replace(host)?;
         let host = host.since(host_before);
         self.report_memory(context);
@@ -85,7 +91,7 @@ impl Sampler {
         // This rounds to the nearest second.
         let seconds = ((millis(elapsed) + 500) / 1000).max(1);
         let mut subjects: BTreeMap<_, _> =
-            of_disks(disks, seconds).chain(of_routes(context, seconds)).collect();
+            disk_usage(disks, seconds).chain(take_route_traffic(context, seconds)).collect();
         if let Some((used, total)) = host.and_then(|host| host.used.zip(host.total)) {
             let totals = UsageTotals {
                 cpu_ms: used.cpu_millis * seconds,
@@ -105,7 +111,8 @@ impl Sampler {
         Some(UsagePeriod { start: proto::time::now().0 / 1000, subjects })
     }
 
-    /// Raises a condition for each task near its memory limit. Dropping the other conditions clears them.
+    /// Raises or keeps a condition for each task near its memory limit, and clears the conditions of all
+    /// other tasks.
     fn report_memory(&mut self, context: &Context) {
         let mut before = std::mem::take(&mut self.near_limit);
         for (id, task) in &self.tasks {
@@ -143,7 +150,7 @@ impl TaskReading {
     /// Returns the usage since the previous reading. Without one, the task has started in the meantime.
     fn since(&self, before: Option<&Self>, seconds: u64) -> UsageTotals {
         let oom_kills = self.oom_kills.saturating_sub(before.map_or(0, |before| before.oom_kills));
-        // A task can reach its limit between two samples.
+        // A kill shows that the task reached its limit between two samples, so the limit counts as the peak.
         let peak_bytes = if oom_kills > 0 { self.killed_at_bytes } else { 0 };
 
         let growth_ms = |counter: fn(&CgroupUsage) -> Option<u64>| {
@@ -164,23 +171,25 @@ impl TaskReading {
             peak_kib: peak_bytes.max(bytes) >> 10,
             peak_cpu_millis: cpu_ms / seconds,
             limit_cpu_millis: self.limits().cpu_millis.unwrap_or(0),
-            // The kernel adds up the time of all cores.
+            // The kernel adds up the time of all cores, so the counter can exceed the elapsed time.
             throttled_ms: growth_ms(|usage| usage.throttled_us).unwrap_or(0).min(seconds * 1000),
             ..UsageTotals::of_space(seconds, bytes, self.limits().memory_bytes.unwrap_or(0))
         }
     }
 }
 
+/// Reads the cgroups of an allocation's running tasks. Also returns the tasks that are not running but have
+/// had out-of-memory kills, so that those kills are recorded.
 fn read_tasks(view: &View) -> impl Iterator<Item = TaskReading> {
     view.status.tasks.iter().filter(|task| task.pid != 0 || task.oom_kills.is_some()).map(|task| {
-        let at_limit = task.oom_kills.filter(|kills| !kills.last.node_exhausted);
+        let kills_at_limit = task.oom_kills.filter(|kills| !kills.last.node_exhausted);
         TaskReading {
             alloc: view.status.id,
             name: task.name.clone(),
             spec: view.spec.clone(),
             usage: if task.pid == 0 { CgroupUsage::default() } else { CgroupUsage::of_process(task.pid) },
             oom_kills: task.oom_kills.map_or(0, |kills| kills.count),
-            killed_at_bytes: at_limit.and_then(|kills| kills.last.limit_bytes).unwrap_or(0),
+            killed_at_bytes: kills_at_limit.and_then(|kills| kills.last.limit_bytes).unwrap_or(0),
             attempt: task.attempt,
             pid: task.pid,
         }
@@ -188,7 +197,7 @@ fn read_tasks(view: &View) -> impl Iterator<Item = TaskReading> {
 }
 
 /// Completes the readings of tasks without their own cgroups, as under an agent without root.
-async fn ask_drivers(context: &Context, tasks: &mut [TaskReading]) {
+async fn fill_in_from_drivers(context: &Context, tasks: &mut [TaskReading]) {
     for TaskReading { alloc, name, attempt, usage, .. } in tasks.iter_mut().filter(|task| task.pid != 0) {
         let is_incomplete = usage.cpu_us.is_none() || usage.resident_bytes.is_none();
         // The task may have exited in the meantime, so an error only leaves a gap.
@@ -201,8 +210,8 @@ async fn ask_drivers(context: &Context, tasks: &mut [TaskReading]) {
     }
 }
 
-/// A file system is recorded under the first of its paths.
-fn of_disks(disks: &[Disk], seconds: u64) -> impl Iterator<Item = (String, UsageTotals)> {
+/// Returns the used space of each file system, keyed by the first of its paths.
+fn disk_usage(disks: &[Disk], seconds: u64) -> impl Iterator<Item = (String, UsageTotals)> {
     let mut devices = BTreeSet::new();
     disks.iter().filter_map(move |disk| {
         let DiskProbe::Usage { device, space, .. } = disk.probe else { return None };
@@ -215,8 +224,9 @@ fn of_disks(disks: &[Disk], seconds: u64) -> impl Iterator<Item = (String, Usage
     })
 }
 
-/// An idle route is recorded too, so that it does not look like a gap.
-fn of_routes(context: &Context, seconds: u64) -> Vec<(String, UsageTotals)> {
+/// Returns the traffic of each route since the previous call, and resets the counters. An idle route is
+/// included, so that it does not look like a gap.
+fn take_route_traffic(context: &Context, seconds: u64) -> Vec<(String, UsageTotals)> {
     let reported = context.unrecorded_traffic.take().now_or_never().unwrap_or_default().routes;
     let describe = |name: String| {
         let traffic = reported.0.get(&name).copied().unwrap_or_default();

@@ -1,4 +1,7 @@
-//! Combines samples into the periods of each tier, and periods into the steps of a query. All methods block on the disk.
+//! Combines samples into the periods of each tier, and periods into the steps of a query.
+//!
+//! A tier stores the history at one resolution, and a period is one interval of that resolution. A subject is
+//! the node, a disk, a task or a route. Times are Unix seconds. Writes and queries block on the disk.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,6 +37,7 @@ struct TierStore {
 pub(super) struct Snapshot {
     /// The path and the length of each file.
     files: Vec<(PathBuf, u64)>,
+    /// The data that comes from memory: the unfinished period, or the latest sample.
     unwritten: UsagePeriod,
 }
 
@@ -46,7 +50,9 @@ impl Store {
         Self { tiers, latest: UsagePeriod::default(), error: None }
     }
 
-    /// Adds a sample. Returns the error of the latest write, whose period is lost.
+    /// Adds a sample to each tier. If the sample belongs to another period than the tier's unfinished one,
+    /// that period is written first, and is lost if the write fails. Returns the error of the most recent
+    /// write, which may have happened in an earlier call.
     pub fn add(&mut self, sample: UsagePeriod) -> Option<String> {
         for TierStore { files, unfinished } in &mut self.tiers {
             let start = sample.start - sample.start % files.tier.step;
@@ -71,7 +77,8 @@ impl Store {
         self.add(UsagePeriod::default());
     }
 
-    /// A query with a step of 0 gets only the latest sample.
+    /// Captures the inputs of a query from the finest tier that reaches back to its start, so that the files
+    /// can be read without locking the store. A query with a step of 0 gets only the latest sample.
     pub(super) fn snapshot(&self, query: &ReadHistory, now: u64) -> Snapshot {
         let tier = Tier::for_age(now.saturating_sub(query.from));
         match self.tiers.iter().find(|store| store.files.tier == tier) {
@@ -81,6 +88,7 @@ impl Store {
             },
             _ => Snapshot {
                 files: Vec::new(),
+                // The sample gets the query's start time, so that it passes the range check in `read`.
                 unwritten: UsagePeriod { start: query.from, ..self.latest.clone() },
             },
         }
@@ -88,11 +96,13 @@ impl Store {
 }
 
 impl Snapshot {
+    /// Sums the usage of the selected subjects for each step of the query.
     pub(super) fn read(self, query: &ReadHistory) -> Result<History, Error> {
         let mut prefixes: Vec<&[u8]> = query.prefixes.iter().map(String::as_bytes).collect();
         prefixes.sort_unstable();
         let is_selected = |start: u64, key: &[u8]| {
-            // No prefix begins with another one, so only the last that sorts before the key can match.
+            // This assumes that no prefix begins with another one. Then the only prefix that can match is the
+            // last one that does not sort after the key.
             let nearest = prefixes[..prefixes.partition_point(|prefix| *prefix <= key)].last();
             (query.from..query.to).contains(&start) && nearest.is_some_and(|prefix| key.starts_with(prefix))
         };
@@ -117,14 +127,18 @@ impl Snapshot {
     }
 }
 
+/// The result of a query while it is being accumulated.
 #[derive(Default)]
 struct Sums {
+    /// The totals by the start of the step and the key of the subject.
     steps: BTreeMap<u64, BTreeMap<String, UsageTotals>>,
+    /// The number of totals in all steps.
     points: usize,
 }
 
 impl Sums {
     fn add(&mut self, query: &ReadHistory, start: u64, key: &str, totals: &UsageTotals) -> Result<(), Error> {
+        // Without the index, all copies of a task have the same key and are summed.
         let key = if query.by_copy { key } else { TaskKey::without_index(key) };
         let step_start = start - (start - query.from) % query.step.max(1);
         let step = self.steps.entry(step_start).or_default();

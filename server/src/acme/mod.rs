@@ -22,13 +22,14 @@ use crate::secrets::SecretStore;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_PARALLEL_ORDERS: usize = 8;
 
-/// The hosts that need an order, and the state from which that follows.
+/// The hosts that need a new certificate.
 struct Due {
     hosts: BTreeSet<String>,
+    /// The ACME settings and the earlier failures, from the same snapshot as `hosts`.
     ingress: Ingress,
 }
 
-/// Runs until canceled.
+/// Orders the certificates that are due whenever this server is the leader. Runs until canceled.
 pub async fn run(cluster: Cluster, store: SecretStore) {
     let mut epochs = cluster.leader_epochs();
     while epochs.wait_for(Option::is_some).await.is_ok() {
@@ -53,7 +54,8 @@ async fn order_due_certificates(cluster: &Cluster, store: &SecretStore) {
     run_orders(find_due, order).await;
 }
 
-/// Starts an order for each host that is due and has none in progress. The future of `order` returns its host.
+/// Polls `find_due` forever, and starts an order for each due host that has none in progress, up to
+/// `MAX_PARALLEL_ORDERS` at a time. The future that `order` returns must resolve to its host.
 async fn run_orders<F: Future<Output = String>>(
     find_due: impl Fn() -> Due,
     order: impl Fn(String, AcmeSettings) -> F,
@@ -81,7 +83,8 @@ async fn run_orders<F: Future<Output = String>>(
 }
 
 impl Due {
-    /// Returns the hosts with the fewest failures first, so that hosts that keep failing do not delay the others.
+    /// Returns the due hosts that have no order in progress. The hosts with the fewest failures come first,
+    /// so that hosts that keep failing do not delay the others.
     fn waiting_hosts(&self, in_progress: &BTreeSet<String>) -> Vec<String> {
         let mut hosts: Vec<String> = self.hosts.difference(in_progress).cloned().collect();
         hosts.sort_by_key(|host| self.failures(host));

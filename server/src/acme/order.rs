@@ -1,4 +1,5 @@
-//! One attempt to get a certificate. Each step is committed before the next, so that a new leader continues the order.
+//! One attempt to get a certificate. The account and the order are stored in the replicated state as soon as
+//! they exist, so that a new leader can continue the order.
 
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub(super) struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Records the certificate or the failure in the state, and returns the host.
+    /// Tries to obtain the certificate, records the result in the state, and returns the host.
     pub(super) async fn run(self) -> String {
         let result = match timeout(ATTEMPT_TIMEOUT, Box::pin(self.obtain())).await {
             Ok(result) => result,
@@ -60,7 +61,9 @@ impl Attempt<'_> {
 
         let is_account_lost = problem_type(&error) == Some("accountDoesNotExist");
         let recorded = self.record(OrderStep::Failed { message, is_account_lost }).await;
-        // After a change of the settings, the state rejects the record, and the next attempt should start at once.
+        // Only a recorded failure delays the next attempt, so pause here instead. Skip the pause if the ACME
+        // settings have changed: the state then rejects the record, and the new settings should be tried at
+        // once.
         if recorded.is_err() && self.cluster.snapshot().ingress.settings.acme == self.acme {
             sleep(UNRECORDED_PAUSE).await;
         }
@@ -68,9 +71,9 @@ impl Attempt<'_> {
 
     async fn obtain(&self) -> Result<(), BoxError> {
         let account = self.load_or_create_account().await?;
-        let (mut order, key) = self.open_order(&account).await?;
+        let (mut order, key) = self.resume_or_create_order(&account).await?;
 
-        // For an invalid order, the validation finds the CA's reason.
+        // An invalid order cannot succeed, but `validate` returns the CA's reason as its error.
         if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
             sleep(PROPAGATION_DELAY).await;
             validate(&mut order).await?;
@@ -83,7 +86,8 @@ impl Attempt<'_> {
         self.store_certificate(key + chain.as_str()).await
     }
 
-    /// `pem` holds the private key and the chain.
+    /// Encrypts `pem`, which holds the private key and the chain, and stores it in the state. Fails if the
+    /// certificate is already due for renewal.
     async fn store_certificate(&self, pem: String) -> Result<(), BoxError> {
         let SiteCertificate { valid_from, expires_at, .. } =
             SiteCertificate::from_pem(pem.as_bytes(), pem.as_bytes())?;
@@ -123,8 +127,9 @@ impl Attempt<'_> {
         Ok(account)
     }
 
-    /// Returns the order of an earlier leader or a new one, with its private key.
-    async fn open_order(&self, account: &Account) -> Result<(Order, String), BoxError> {
+    /// Resumes the host's stored order, or creates and stores a new one. Also returns the certificate's
+    /// private key.
+    async fn resume_or_create_order(&self, account: &Account) -> Result<(Order, String), BoxError> {
         let state = self.cluster.snapshot();
         let label = certificate_label(&self.host);
         if let Some(record) = state.ingress.certificates.get(&self.host)
@@ -144,6 +149,7 @@ impl Attempt<'_> {
         Ok((order, key))
     }
 
+    /// Commits a step through Raft. A rejection by the state is returned as an error.
     async fn record(&self, step: OrderStep) -> Result<(), BoxError> {
         let change = IngressChange::Progress { acme: self.acme.clone(), host: self.host.clone(), step };
         match self.cluster.propose(Kind::ChangeIngress(Box::new(change))).await? {
@@ -185,6 +191,7 @@ fn problem_type(error: &BoxError) -> Option<&str> {
     problem.r#type.as_deref()?.rsplit(':').next()
 }
 
+/// Formats an error as one line, with advice if the CA could not validate the host.
 fn describe(error: &BoxError) -> String {
     let text = match error.downcast_ref() {
         Some(instant_acme::Error::Api(problem)) => {

@@ -13,7 +13,8 @@ use super::local_node;
 use crate::api_client::{Servers, read};
 use crate::output::{Line, Progress, Tone};
 
-/// The image label that names the job. It also gives each job its own images, so no job loses one to another's cleanup.
+/// The image label that names the job for which the image was built. The label is part of the image ID, so
+/// separate builds for two jobs produce separate images, and each job's cleanup finds only its own.
 const JOB_LABEL: &str = "minijob.built_for";
 
 /// The number of hexadecimal digits of an image ID that appear in its tag, as in Docker's short IDs.
@@ -98,7 +99,7 @@ async fn remove_old_images(
     progress: &mut Progress,
 ) -> Result<(), Error> {
     let mut old = local.tags_with_label(format!("{JOB_LABEL}={job}")).await?;
-    // A tag without the content hash belongs to the user.
+    // Only tags that end in the content hash are removed. The user or docker-compose may rely on the others.
     old.retain(|(id, tag)| tag.ends_with(&content_hash(id)) && !built.contains(tag));
     if old.is_empty() {
         return Ok(());
@@ -137,7 +138,7 @@ async fn build_image(
 ) -> Result<String, Error> {
     let name = ImageName::parse(&build.image)
         .map_err(|reason| Error::invalid(format!("`{}` is {reason}", build.image)))?;
-    // Validate the registry name before the slow build.
+    // Validate the registry name before the slow build, with a placeholder for the image ID.
     full_name(&name, "0", registry)?;
 
     progress.text(&format!("{}: building {}", build.service, build.context.display()));
@@ -151,7 +152,7 @@ async fn build_image(
     local.tag(&id, &name).await?;
     local.tag(&id, &full).await?;
 
-    let shown = format!("{}:{}", full.familiar(), full.tag.as_deref().unwrap_or_default());
+    let reference = format!("{}:{}", full.familiar(), full.tag.as_deref().unwrap_or_default());
     if registry.is_some() {
         let pushed = local.push(&full, |status| progress.live(&build.service, &live_lines(&status))).await;
         progress.live(&build.service, &[]);
@@ -159,8 +160,8 @@ async fn build_image(
     }
 
     let action = if registry.is_some() { "built and pushed" } else { "built" };
-    progress.text(&format!("{}: {action} {shown}", build.service));
-    Ok(shown)
+    progress.text(&format!("{}: {action} {reference}", build.service));
+    Ok(reference)
 }
 
 /// Returns the name of a built image, tagged with its content hash. New content therefore creates a new job

@@ -43,8 +43,9 @@ impl Args {
     }
 }
 
-/// Fails if docker-compose runs a project here and its job may be placed on this host, because both copies would use
-/// the same ports and data. An unreachable Docker daemon counts as having no containers.
+/// Fails if docker-compose runs one of the projects here and any of `jobs` may be placed on this host,
+/// because two copies of a project would use the same ports and data. An unreachable Docker daemon counts as
+/// having no containers.
 pub(super) async fn check_compose_conflict(
     args: &Args,
     jobs: &[Job],

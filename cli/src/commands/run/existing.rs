@@ -34,12 +34,13 @@ pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<
     };
 
     let volumes = servers.send(&ListVolumes { namespace: namespace.clone(), sizes: false }).await?.items;
-    let own = volumes
+    let own_volumes = volumes
         .into_iter()
         .filter(|volume| volume.is_bound() && volume.name.split('.').next() == Some(name.as_str()));
-    // The volumes of a stopped job are also listed as released.
+    // Prefer a volume that is not released. Released volumes still count, because the volumes of a stopped
+    // job are listed as released.
     let bound_node =
-        own.min_by_key(|volume| volume.state == VolumeState::Released).map(|volume| volume.node_name);
+        own_volumes.min_by_key(|volume| volume.state == VolumeState::Released).map(|volume| volume.node_name);
 
     let status = read::job_status(servers, namespace, name, None).await?.view;
     let live = status

@@ -25,7 +25,8 @@ pub(super) fn task_exit_code(reports: &[Report]) -> Option<u8> {
     failed.sort_by_key(|alloc| (alloc.name.clone(), Reverse(alloc.ended_at)));
     let exits = failed.iter().flat_map(|alloc| &alloc.tasks).filter_map(failed_exit);
 
-    // A failed start ends the wait while its allocation is still being retried.
+    // A failed start ends the wait while the allocation is still being retried. That allocation is not in
+    // `failed`, so the reason comes from the report.
     let reported = reports.iter().filter_map(|report| match &report.result {
         FollowResult::Finished(Outcome::Failed(failure)) => failure.reason.as_ref(),
         _ => None,

@@ -50,7 +50,8 @@ impl FollowArgs {
         self.follow(servers, &[submission], self.options(), &mut progress).await
     }
 
-    /// Follows several deployments unless `--detach` is set. One that leaves outdated copies running is a failure.
+    /// Follows several deployments unless `--detach` is set. A deployment that leaves allocations of an older
+    /// version running counts as a failure.
     pub async fn follow_all(
         &self,
         servers: &Servers,
@@ -82,7 +83,7 @@ impl FollowArgs {
             return Ok(exit);
         }
 
-        let errors: Vec<_> = reports.iter().filter_map(Report::outdated_copies).collect();
+        let errors: Vec<_> = reports.iter().filter_map(Report::outdated_copies_error).collect();
         for error in &errors {
             progress.stderr.error(error);
         }

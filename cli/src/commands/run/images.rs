@@ -17,7 +17,8 @@ use crate::output::{Line, Tone};
 pub struct ImageUpdates(BTreeMap<JobKey, ImageUpdate>);
 
 impl ImageUpdates {
-    /// Lets the Compose projects follow their local images. `pull` is the flag `--pull`.
+    /// Builds the image options of each job. `pull` is the flag `--pull`. For a Compose project, they include
+    /// the digests that its tags have in this host's Docker daemon, because Compose would use those images.
     ///
     /// # Errors
     /// `Kind::Invalid` if `pull` is set and no job has an image tag.
@@ -36,7 +37,7 @@ impl ImageUpdates {
             let containers = tasks.filter_map(|task| task.container());
             for container in containers.filter(|container| container.is_pinnable()) {
                 has_tags = true;
-                // The CLI needs no Docker daemon, so an error means only that this host has no such image.
+                // The CLI must work without a Docker daemon, so an error is treated like a missing image.
                 if follows_local
                     && let Some(docker) = &docker
                     && let Ok(Some(digest)) = docker.digest(container).await
@@ -59,6 +60,7 @@ impl ImageUpdates {
         self.0.get(job).cloned().unwrap_or_default()
     }
 
+    /// Returns the namespaces of all the command's jobs.
     pub fn namespaces(&self) -> BTreeSet<String> {
         self.0.keys().map(|job| job.namespace.clone()).collect()
     }

@@ -22,6 +22,7 @@ pub(super) struct JsonOutput<'a> {
     outcome: &'a str,
     #[serde(skip_serializing_if = "String::is_empty")]
     reason: String,
+    /// The last output of the failed task.
     #[serde(skip_serializing_if = "str::is_empty")]
     tail: &'a str,
     /// The deployment of the submitted version.

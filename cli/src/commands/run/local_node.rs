@@ -56,8 +56,8 @@ fn host_name() -> String {
     nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()).unwrap_or_default()
 }
 
-/// Returns the name of the node on this host. Cloned hosts share a host name, so the node must also have a
-/// local address or be named in `requested`.
+/// Returns the name of the only node on this host that is up and has Docker. Cloned hosts share a host name,
+/// so the node must also match `requested` or, without that, have a local address.
 fn find_local_node(nodes: &[NodeView], requested: Option<&str>) -> Result<String, Error> {
     let host = host_name();
     let refused = |message: String, hint: &str| Err(Error::refused(message).hint(hint));

@@ -147,7 +147,8 @@ async fn deploy(
     let removed = prune::find(servers, sets, &jobs, args.replace, stderr).await?;
 
     if args.docker.take_over || args.docker.build {
-        // A build would move the image tags of another project of the same name.
+        // Check the ownership before the submission does. If the name belongs to another project, a build
+        // would already have overwritten the image tags of that project.
         planning::check_ownership(servers, &jobs, &images).await?;
         let takeover_exit =
             run_docker_steps(args, &mut jobs, &projects, &images, servers, &mut progress).await?;
@@ -163,7 +164,7 @@ async fn deploy(
 
     // A removed job runs until the submitted jobs are healthy, unless it blocks them or the command does not wait.
     let (prune_now, prune_later): (Vec<_>, Vec<_>) =
-        removed.into_iter().partition(|job| job.is_in_the_way || args.follow.detach);
+        removed.into_iter().partition(|job| job.blocks_new_job || args.follow.detach);
     prune::prune(servers, &prune_now, &mut progress).await?;
 
     if !stderr.is_json() && jobs.iter().any(needs_alerting) {
@@ -227,6 +228,7 @@ impl Args {
     fn on_existing(&self) -> OnExisting {
         match self.check_version {
             Some(version) => OnExisting::RequireVersion(version),
+            // The name was derived from the program's, so an unrelated job may already have it.
             None if self.has_command() && self.command.name.is_none() => OnExisting::RequireIdentical,
             None => OnExisting::Update,
         }
@@ -284,8 +286,8 @@ fn validate_flags(args: &Args, loaded: &Loaded) -> Result<(), Error> {
     Ok(())
 }
 
-/// Rejects `--wait` if none of the jobs is a batch job. Services submitted alongside one are followed until
-/// they are healthy.
+/// Rejects `--wait` unless the submission starts a batch job. A job with a schedule or parameters does not
+/// count. Services submitted alongside a batch job are followed until they are healthy.
 fn require_batch_job(jobs: &[Job]) -> Result<(), Error> {
     let starts_batch_job = jobs.iter().any(|job| job.is_batch() && !job.has_runs());
     if !starts_batch_job && let Some(Job { key, .. }) = jobs.iter().find(|job| job.has_runs()) {

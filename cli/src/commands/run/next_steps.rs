@@ -5,7 +5,7 @@ use proto::view::ServiceName;
 use super::report::{FollowResult, Report};
 use crate::follow::Outcome;
 
-/// The most service names in the output. `minijob service list` has the others.
+/// The maximum number of service names to print. `minijob service list` shows all of them.
 const NAMES_SHOWN: usize = 3;
 
 pub(super) fn next_steps(report: &Report) -> Vec<String> {

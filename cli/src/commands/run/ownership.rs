@@ -8,7 +8,8 @@ use proto::model::{Claim, Job, Origin};
 use super::local_node::is_this_host;
 use crate::api_client::{Servers, read};
 
-/// Adds the facts that only this host knows to the origin of each job. `node` is the value of `--node`.
+/// Adds a claim to the origin of each job whose ownership the servers check. A claim holds the facts that
+/// only this host knows. `node` and `replace` are the values of `--node` and `--replace`.
 pub async fn add_claims(
     servers: &Servers,
     jobs: &mut [Job],
@@ -16,14 +17,17 @@ pub async fn add_claims(
     replace: bool,
 ) -> Result<(), Error> {
     for job in jobs {
-        let before = match read::export(servers, &job.key).await {
-            // The submission reports a missing permission, and the audit log records it as such.
+        let old_origin = match read::export(servers, &job.key).await {
+            // Ignore a missing permission here, so that the submission is denied and the audit log records a
+            // denied submission.
             Err(error) if matches!(error.kind, Kind::NotFound | Kind::Forbidden) => Origin::default(),
             result => result?.origin.unwrap_or_default(),
         };
 
         let origin = job.origin.get_or_insert_default();
-        if !origin.is_converted && !before.is_converted {
+        // The servers check the ownership only if the new or the existing job comes from a Compose or monexec
+        // file.
+        if !origin.is_converted && !old_origin.is_converted {
             continue;
         }
 
@@ -34,7 +38,7 @@ pub async fn add_claims(
             replace,
             local_nodes,
             chosen_node: node.map(str::to_owned),
-            is_old_file_gone: Path::new(&before.file).try_exists().is_ok_and(|exists| !exists),
+            is_old_file_gone: Path::new(&old_origin.file).try_exists().is_ok_and(|exists| !exists),
         };
     }
     Ok(())

@@ -18,7 +18,8 @@ pub(super) async fn fetch_plan(servers: &Servers, job: &Job, images: &ImageUpdat
     servers.send(&request).await
 }
 
-/// Plans `job`. If it is refused, the error also lists the refusals of the other `jobs`, so that one run names all missing secrets.
+/// Plans `job`. If it is refused, the error also lists the refusals of the other `jobs`, so that the user
+/// sees all problems, such as missing secrets, at once.
 pub async fn plan_one_of(
     servers: &Servers,
     job: &Job,
@@ -37,14 +38,15 @@ pub async fn plan_one_of(
             Err(refusal) if is_refusal(&refusal) => {
                 error.details.push(format!("{}: {}", other.key, refusal.message))
             }
-            // The list is only an addition, so another error must not hide the first refusal.
+            // The other refusals are optional details, so this error must not replace the first refusal.
             Err(_) => break,
         }
     }
     Err(error)
 }
 
-/// Fails if one of the jobs would replace another project. A build or a takeover may yet remove any other error.
+/// Fails if one of the jobs would replace another project. Ignores all other errors, because the build or
+/// takeover that follows may resolve them, and the submission reports any that remain.
 pub(super) async fn check_ownership(
     servers: &Servers,
     jobs: &[Job],

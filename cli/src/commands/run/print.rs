@@ -65,8 +65,8 @@ pub(super) fn bare_outcome(key: &JobKey, outcome: &str, progress: &mut Progress)
     progress.write_json(&line).ok();
 }
 
-/// Prints the JSON lines of the job whose request has failed with `error`, which is the first of `keys`, and of the
-/// jobs after it.
+/// Prints a JSON line with `outcome` for each job that an error has left unprocessed. The first of `keys` is
+/// the job whose request failed. It gets the outcome `unknown` if the request may have been applied.
 pub(super) fn unfinished(keys: &[JobKey], error: &Error, outcome: &str, progress: &mut Progress) {
     for (index, key) in keys.iter().enumerate() {
         let is_unknown = index == 0 && error.outcome_unknown;

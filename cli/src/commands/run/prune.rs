@@ -1,4 +1,6 @@
 //! `--prune`: stops the jobs that were removed from a job set.
+//!
+//! A job set consists of the jobs that were submitted from one directory, which are called its members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -51,11 +53,12 @@ pub struct Removed {
     pub key: JobKey,
     /// Whether a new job needs one of its static ports, as after a rename. That job cannot become healthy before
     /// this one has stopped.
-    pub is_in_the_way: bool,
+    pub blocks_new_job: bool,
 }
 
-/// Returns the jobs to stop: the active members of `sets` that are not among `jobs`, in the namespaces to which
-/// each set deploys. Changes nothing.
+/// Returns the jobs to stop: the active members of `sets` that are not among `jobs`, in the namespaces to
+/// which each set deploys. Skips a job that its directory may still define, and prints a notice about it.
+/// Changes nothing in the cluster.
 ///
 /// # Errors
 /// `Kind::Refused` if a remaining job depends on one of them, if a new job writes to the volume of one, or if none
@@ -85,8 +88,8 @@ pub async fn find(
             }
 
             let parsed = jobspec::jobfile::parse("", &export.job_file).unwrap_or_default();
-            let is_in_the_way = match parsed.first() {
-                Some(old) => check_successors(old, &new_jobs)?,
+            let blocks_new_job = match parsed.first() {
+                Some(old) => check_conflicts(old, &new_jobs)?,
                 None if new_jobs.is_empty() => false,
                 None => {
                     let message =
@@ -96,7 +99,7 @@ pub async fn find(
                     return Err(Error::refused(message).hint(hint));
                 }
             };
-            found.push(Removed { key, is_in_the_way });
+            found.push(Removed { key, blocks_new_job });
         }
     }
 
@@ -131,7 +134,8 @@ fn member_key(member: &JobSummary) -> JobKey {
 
 /// Explains why the job `key` may still be defined in `dir`, although it is not among the jobs read from there.
 fn reason_to_keep(key: &JobKey, origin: &Origin, dir: &Path, set_jobs: &[&Job]) -> Option<String> {
-    // One file with its own `namespace` must not make one environment prune another.
+    // A directory may be deployed to several namespaces. If one file sets its own `namespace`, that namespace
+    // is searched too, and the other jobs that were deployed there must not count as removed.
     if set_jobs.iter().any(|job| job.key.name == key.name) {
         return Some("the files define it in another namespace".to_owned());
     }
@@ -143,23 +147,28 @@ fn reason_to_keep(key: &JobKey, origin: &Origin, dir: &Path, set_jobs: &[&Job]) 
     if file.is_file() && !was_read {
         return Some(format!("{} still exists but was not read as a job file", file.display()));
     }
-    if was_read && (origin.is_converted || has_variable_name(&file)) {
+    // The job's file was read, but did not produce this job. That does not prove a removal if the name can
+    // change between runs: a converted (Compose or monexec) file can get its name from outside, as with
+    // `--project-name`, and a job file can get it from `--var`.
+    if was_read && (origin.is_converted || may_have_variable_name(&file)) {
         return Some(format!("{} defines it with other variables or flags", file.display()));
     }
     None
 }
 
-/// Returns whether a file may name its jobs after a variable, such as the environment. An unreadable file may.
-fn has_variable_name(file: &Path) -> bool {
+/// Guesses whether a job name depends on a variable, by looking for a line with `${var.` after `name`.
+/// Returns true for an unreadable file, so that its job is kept.
+fn may_have_variable_name(file: &Path) -> bool {
     let is_variable = |line: &str| line.split_once("name").is_some_and(|(_, rest)| rest.contains("${var."));
     std::fs::read_to_string(file).ok().is_none_or(|text| text.lines().any(is_variable))
 }
 
-/// Returns whether one of the `new` jobs needs a static port of the removed job `old`.
+/// Checks the `new` jobs for volume and port conflicts with the removed job `old`. Returns true if one of
+/// them needs a static port of `old`.
 ///
 /// # Errors
 /// `Kind::Refused` if one writes to a volume of `old`. It would be a second writer, or start on a node without the data.
-fn check_successors(old: &Job, new: &[&Job]) -> Result<bool, Error> {
+fn check_conflicts(old: &Job, new: &[&Job]) -> Result<bool, Error> {
     let mut needs_port = false;
     for (job, group) in new.iter().flat_map(|job| job.groups.values().map(move |group| (job, group))) {
         for old_group in old.groups.values() {
@@ -183,7 +192,8 @@ fn check_successors(old: &Job, new: &[&Job]) -> Result<bool, Error> {
     Ok(needs_port)
 }
 
-/// Returns the active `members` that are not among `jobs`. Refuses to remove all of them without `replace`.
+/// Returns the active `members` that are not among `jobs`. Fails if no member would remain, unless `replace`
+/// is set, because the directory is then probably another project with the same set name.
 fn removed_jobs(
     set: &str,
     members: &[JobSummary],
@@ -208,6 +218,7 @@ fn removed_jobs(
     Ok(removed)
 }
 
+/// Fails if one of `jobs` depends on a removed job.
 fn check_dependents(removed: &[Removed], jobs: &[Job]) -> Result<(), Error> {
     for job in jobs {
         let dependencies = job.groups.values().flat_map(|group| &group.depends_on);
@@ -241,7 +252,8 @@ pub(super) async fn prune(
     Ok(())
 }
 
-/// Reports that the jobs keep running, because one of the submitted jobs may have been meant to replace them.
+/// Reports that the removed jobs were not stopped. They keep running after an unsuccessful deployment,
+/// because one of the submitted jobs may have been meant to replace them.
 pub(super) fn report_skipped(removed: &[Removed], progress: &mut Progress) {
     for Removed { key, .. } in removed {
         progress.toned(Tone::Warn, format!("{key}: not pruned, because not all jobs are healthy"));

@@ -30,7 +30,8 @@ pub enum FollowResult {
 }
 
 impl Report {
-    /// Returns whether the job became healthy or completed, or its canaries became healthy.
+    /// Returns whether the job is healthy, has completed, is scheduled, or waits for the promotion of its
+    /// canaries.
     #[must_use]
     pub fn is_success(&self) -> bool {
         let FollowResult::Finished(outcome) = &self.result else { return false };
@@ -40,7 +41,8 @@ impl Report {
         )
     }
 
-    /// Prints the success message of a job that has succeeded, its URLs, and the reasons why they do not work.
+    /// Prints the success message, the job's routes, and a warning for each problem with a route. Prints
+    /// nothing if the job did not succeed.
     pub fn print_success(&self, progress: &mut Progress) {
         if let Some(line) = self.success_line() {
             progress.line(&line);
@@ -140,8 +142,8 @@ impl Report {
                 let error = Error::refused(failure_message(failure)).hint(failure_hint(key, failure, now()));
                 Some(error.details(quoted_output(&failure.tail)))
             }
-            Outcome::Halted(deployment) => Some(halted(key, deployment)),
-            Outcome::RolledBack { failed, rollback } => Some(rolled_back(key, failed, rollback)),
+            Outcome::Halted(deployment) => Some(halted_error(key, deployment)),
+            Outcome::RolledBack { failed, rollback } => Some(rolled_back_error(key, failed, rollback)),
             Outcome::Stopped => refused(
                 format!("{key}: the job was stopped"),
                 format!("run `minijob events {key}` to see who stopped it"),
@@ -154,7 +156,7 @@ impl Report {
     }
 
     /// Returns an error if the job has succeeded, but some copies still run an older version.
-    pub(super) fn outdated_copies(&self) -> Option<Error> {
+    pub(super) fn outdated_copies_error(&self) -> Option<Error> {
         let key = &self.key;
         let version = self.written.version;
         if self.result == FollowResult::Finished(Outcome::AwaitingPromotion) {
@@ -198,7 +200,7 @@ fn failure_details(deployment: &DeploymentView) -> Vec<String> {
     details
 }
 
-fn halted(key: &JobKey, deployment: &DeploymentView) -> Error {
+fn halted_error(key: &JobKey, deployment: &DeploymentView) -> Error {
     Error::refused(format!("{key}: {}", deployment.message))
         .details(failure_details(deployment))
         .hint(format!("run `minijob status {key}` to see which versions are running"))
@@ -206,7 +208,7 @@ fn halted(key: &JobKey, deployment: &DeploymentView) -> Error {
 
 /// Builds the error for a deployment that was rolled back. It repeats the last output, which the progress
 /// lines have shown, so that standard error is complete by itself.
-fn rolled_back(key: &JobKey, failed: &DeploymentView, rollback: &DeploymentView) -> Error {
+fn rolled_back_error(key: &JobKey, failed: &DeploymentView, rollback: &DeploymentView) -> Error {
     let error = Error::refused(format!("{key}: {}", failed.message));
     let mut details = failure_details(failed);
 

@@ -56,7 +56,7 @@ pub async fn submit(
     let keys: Vec<JobKey> = jobs.iter().map(|job| job.key.clone()).collect();
 
     // A missing secret or permission, or any other rejection, must be found before the first job changes.
-    check_routes_apart(jobs)?;
+    check_route_conflicts(jobs)?;
     // The first job needs no plan, because nothing has changed yet if its submission is rejected.
     for job in jobs.iter().skip(1) {
         let plan = plan_one_of(servers, job, jobs, images).await;
@@ -87,8 +87,9 @@ pub async fn submit(
             result => result,
         };
         let written = written.map_err(|error| {
+            // The error alone does not show which jobs were submitted, so print a JSON line for each job.
             if jobs.len() > 1 || error.outcome_unknown {
-                // A write error must not replace the error of the submission.
+                // A failure to print must not replace the error of the submission.
                 print::detached(&submitted, progress).ok();
                 print::unfinished(&keys[submitted.len()..], &error, "not_submitted", progress);
             }
@@ -104,8 +105,9 @@ pub async fn submit(
     Ok(submitted)
 }
 
-/// Finds the conflicts between the routes of these jobs. The servers see only one job at a time.
-fn check_routes_apart(jobs: &[Job]) -> Result<(), Error> {
+/// Fails if two routes of these jobs conflict. The servers plan one job at a time, so they would find the
+/// conflict only after the first job has been submitted.
+fn check_route_conflicts(jobs: &[Job]) -> Result<(), Error> {
     let routes: Vec<_> = jobs.iter().flat_map(|job| job.routes().map(|route| (&job.key, route))).collect();
     for (index, (job, route)) in routes.iter().enumerate() {
         for (other_job, other_route) in &routes[..index] {

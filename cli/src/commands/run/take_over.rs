@@ -77,6 +77,7 @@ impl Takeover<'_> {
     pub(super) async fn run(&self, progress: &mut Progress) -> Result<Exit, Failure> {
         // Catch signals from here on, so that an interruption cannot leave the takeover half done.
         let interrupted = cancel_on_signal()?;
+        // Saved container states remain only if an earlier takeover has neither finished nor rolled back.
         let is_resumed = !self.local.saved_states(self.project).await?.is_empty();
 
         let abort = match self.migrate(is_resumed, &interrupted, progress).await {
@@ -108,6 +109,8 @@ impl Takeover<'_> {
         outcome
     }
 
+    /// Stops the original containers, starts the job, and compares its containers with the original ones. The
+    /// caller must roll back after an error.
     async fn migrate(
         &self,
         is_resumed: bool,
@@ -116,7 +119,7 @@ impl Takeover<'_> {
     ) -> Result<Vec<Report>, Abort> {
         let prepared = interrupted.run_until_cancelled(self.prepare(is_resumed, progress)).await;
         let containers = prepared.ok_or(Abort::Interrupted)??;
-        // An interruption waits for this check, which must remove its temporary containers.
+        // This check is not canceled on an interruption, because it must remove its temporary containers.
         self.refuse_if_any(self.local.container_blockers(self.job).await)?;
 
         self.local.save_states(self.project, &containers).await?;
@@ -126,6 +129,7 @@ impl Takeover<'_> {
         }
 
         self.stop_containers(&containers, interrupted, progress).await?;
+        // Container names are unique, so free the names that the job's containers need.
         for old in containers.iter().filter(|old| holds_name(old, self.job)) {
             self.local.rename(&old.id, &format!("{}-before-minijob", old.state.name)).await?;
         }
@@ -141,7 +145,8 @@ impl Takeover<'_> {
         Ok(reports)
     }
 
-    /// Stops the original containers. An interruption takes effect between the steps, and after the last one.
+    /// Stops the original containers in steps. The containers of one step stop in parallel. An interruption
+    /// takes effect before each step and after the last one.
     async fn stop_containers(
         &self,
         containers: &[ProjectContainer],
@@ -214,6 +219,7 @@ impl Takeover<'_> {
         Ok(containers)
     }
 
+    /// Fails if the servers' plan shows a group that cannot be placed.
     async fn check_placement(&self) -> Result<(), Error> {
         // A group that waits for its dependencies would hide any other reason that it cannot be placed.
         let mut without_dependencies = self.job.clone();
@@ -338,6 +344,7 @@ impl Takeover<'_> {
             wait_for_all(containers.iter().map(|old| self.local.stop(old))).await?;
         }
 
+        // Restore the containers in the reverse of the order in which they were stopped.
         for step in stop_order(&containers, self.job).into_iter().rev() {
             let known = step.into_iter().filter_map(|old| Some((old, saved.get(&old.id)?)));
             wait_for_all(known.map(|(old, state)| self.local.restore(old, state))).await?;
@@ -355,9 +362,10 @@ impl Takeover<'_> {
     async fn stop_job(&self, maybe_submitted: bool) -> Result<(), Error> {
         let JobKey { namespace, name } = &self.job.key;
         let started_at = boottime();
-        let may_wait = |time: Duration| boottime().since(started_at) < time;
-        let may_appear = || maybe_submitted && may_wait(ELECTION_TIMEOUT);
+        let is_within = |time: Duration| boottime().since(started_at) < time;
+        let job_may_appear = || maybe_submitted && is_within(ELECTION_TIMEOUT);
 
+        // With a revision, the next status read blocks until the state has changed.
         let mut after = None;
         loop {
             let stop_and_read = async {
@@ -368,12 +376,12 @@ impl Takeover<'_> {
                 Ok(status) if status.view.allocs.iter().all(|alloc| alloc.state.is_terminal()) => {
                     return Ok(());
                 }
-                Ok(_) if !may_wait(ROLLBACK_TIMEOUT) => {
+                Ok(_) if !is_within(ROLLBACK_TIMEOUT) => {
                     return Err(Error::refused("timed out waiting for the job's tasks to stop"));
                 }
                 Ok(status) => after = Some(status.view.revision),
-                Err(error) if error.kind == Kind::NotFound && !may_appear() => return Ok(()),
-                Err(error) if !may_wait(ROLLBACK_TIMEOUT) => return Err(error),
+                Err(error) if error.kind == Kind::NotFound && !job_may_appear() => return Ok(()),
+                Err(error) if !is_within(ROLLBACK_TIMEOUT) => return Err(error),
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }

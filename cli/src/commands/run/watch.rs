@@ -81,7 +81,8 @@ struct Watch<'a, 'b> {
 enum WaitResult {
     Status(Box<JobStatus>),
     Unavailable(Error),
-    /// It is time to poll for image pull progress or at a deadline. Neither wakes blocking reads.
+    /// The status must be read again, because the progress of an image pull or a passed deadline does not
+    /// wake a blocking read.
     Poll,
     /// The server that answered may not have applied the submission yet.
     NotVisibleYet,
@@ -90,6 +91,7 @@ enum WaitResult {
 
 impl Watch<'_, '_> {
     async fn run(mut self) -> Result<Report, Failure> {
+        // The next read blocks until the status is newer than this revision. With `None`, it returns at once.
         let mut after = None;
         let mut disconnected = false;
         let result = loop {
@@ -191,6 +193,8 @@ impl Watch<'_, '_> {
         }
     }
 
+    /// Returns whether the job has not been seen yet and the submission is so recent that a server may not
+    /// have applied it.
     fn may_be_lagging(&self) -> bool {
         self.follower.last().is_none() && boottime().since(self.started_at) < ELECTION_TIMEOUT
     }
@@ -207,7 +211,8 @@ impl Watch<'_, '_> {
         update.outcome
     }
 
-    /// Keeps the default timeout from expiring before the deadlines of the deployment do.
+    /// Restarts the default timeout while the servers have their own deadline for the deployment, so that the
+    /// command reports their outcome instead of a timeout.
     fn extend_default_deadline(&mut self) {
         if self.follower.has_server_deadline() {
             self.deadline = self.timeout.deadline();
@@ -217,8 +222,9 @@ impl Watch<'_, '_> {
     /// Returns whether the job still counts as failing, although all its allocations are healthy or complete.
     fn is_recovering(&self) -> bool {
         self.follower.last().is_some_and(|status| {
-            let all_run = status.groups.values().all(|group| group.healthy + group.complete >= group.desired);
-            status.summary.health == Health::Failing && all_run
+            let all_healthy_or_complete =
+                status.groups.values().all(|group| group.healthy + group.complete >= group.desired);
+            status.summary.health == Health::Failing && all_healthy_or_complete
         })
     }
 

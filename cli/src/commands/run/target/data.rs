@@ -45,7 +45,8 @@ fn check_group_directories(old: &Group, new: &Group, paths: &[LocalPath]) -> Res
     Ok(())
 }
 
-/// Fails if a mounted directory would become a copy. This host's directory may lack files that the node's has.
+/// Fails if a bind-mounted directory would be replaced by a copy from this host, which may lack files that
+/// exist on the node. `copied` holds the container paths of the copied directories.
 pub(super) fn check_copied_directories(old: &Job, new: &Job, copied: &BTreeSet<String>) -> Result<(), Error> {
     for old_group in old.groups.values() {
         for (name, old_task) in &old_group.tasks {
@@ -69,6 +70,8 @@ pub(super) fn check_copied_directories(old: &Job, new: &Job, copied: &BTreeSet<S
     Ok(())
 }
 
+/// Returns whether a mount may hold data that exists only on its node: it is writable, and its volume is not
+/// `shared`.
 fn holds_data(group: &Group, mount: &Mount) -> bool {
     !mount.read_only && group.volumes.get(&mount.volume).is_some_and(|volume| !volume.shared)
 }
@@ -81,7 +84,8 @@ fn host_path(group: &Group, mount: &Mount) -> Option<PathBuf> {
     }
 }
 
-/// Returns whether `before` is the same relative path below another directory.
+/// Returns whether `before` looks like the same relative path in another project directory. For example,
+/// `./data` was `/srv/a/data` and is now `/srv/b/data`.
 fn has_moved(path: &LocalPath, before: &Path) -> bool {
     let parts = Path::new(path.written.trim_start_matches('~')).components();
     let tail: PathBuf = parts.filter(|part| matches!(part, Component::Normal(_))).collect();

@@ -1,5 +1,8 @@
 //! Decides whether a Compose project is pinned to a node, and how its bind mounts reach that node. On the node
 //! itself they are real mounts. From another host, small files are copied into the job.
+//!
+//! A project is therefore read in two forms: the real form keeps the bind mounts, and the embedded form has
+//! the copies.
 
 mod data;
 mod mounts;
@@ -21,8 +24,9 @@ use crate::exit::Failure;
 use crate::files::{self, CheckedFile, Loaded, ReadOptions};
 use crate::global::Global;
 
-/// Reads the files for `run` or `plan`. `is_local` says that the command pins the jobs to this host itself.
-/// The inner error reports invalid files.
+/// Reads the files for `run` or `plan`, and selects the form and the node of each Compose project. `is_local`
+/// means that the caller will pin the jobs to this host, as `--take-over` does. The inner error reports
+/// invalid files.
 ///
 /// # Errors
 /// Fails if the servers cannot be reached, or if a project's mounts would refer to the wrong files.
@@ -32,6 +36,7 @@ pub fn load(
     is_local: bool,
     global: &Global,
 ) -> Result<Result<Loaded, Error>, Failure> {
+    // This module chooses the node, so it needs both forms of each project.
     reading.compose.has_node = true;
     let mut checked = files::check(paths, &reading, global.namespace());
 
@@ -58,9 +63,9 @@ async fn place_projects(
         let existing = existing_job(servers, job).await?;
         let existing = existing.as_ref();
 
-        mounts::record(file, reading);
+        mounts::record_in_origin(file, reading);
         let kept_reading = match existing {
-            Some(existing) if !is_local => mounts::keep_form(file, existing, reading, paths),
+            Some(existing) if !is_local => mounts::reread_in_existing_form(file, existing, reading, paths),
             _ => None,
         };
         let reading = kept_reading.as_ref().unwrap_or(reading);
@@ -82,14 +87,15 @@ fn with_source(mut error: Error, existing: Option<&Existing>) -> Error {
     error
 }
 
-/// Adds the services of inactive profiles for `exec --new`. This follows [`place`], so that they pin no job to a node.
+/// Adds the services of inactive profiles, so that `exec --new` can start them. Call it after `place`, so
+/// that their mounts do not pin the job to a node.
 fn add_standby_groups(file: &mut CheckedFile) {
     let Ok([job]) = file.result.as_deref_mut() else { return };
     let Some(project) = &file.project else { return };
 
     let is_batch_job = job.is_batch();
     for (name, group) in &project.standby_groups {
-        // A job with a service group never completes.
+        // A service group would keep the batch job from ever completing.
         if is_batch_job && !group.kind.is_batch() {
             continue;
         }
@@ -107,10 +113,11 @@ fn place(file: &mut CheckedFile, context: &Context<'_>) -> Result<(), Error> {
     }
 
     let target = Target::find(job, context);
-    let has_directory = context.reading.compose.project_directory.is_some();
+    let has_project_directory = context.reading.compose.project_directory.is_some();
     let embedded = file.embedded.take();
+    // Another host does not have this host's files, unless `--project-directory` says where they are.
     if !target.is_here
-        && !has_directory
+        && !has_project_directory
         && let Some(embedded) = embedded
     {
         *file = *embedded;
@@ -118,7 +125,7 @@ fn place(file: &mut CheckedFile, context: &Context<'_>) -> Result<(), Error> {
 
     let Ok([job]) = file.result.as_deref_mut() else { return Ok(()) };
     let Some(project) = &file.project else { return Ok(()) };
-    if !has_directory && let Some(existing) = context.existing {
+    if !has_project_directory && let Some(existing) = context.existing {
         data::check_same_directory(&existing.job, job, &project.local_paths)?;
         if !context.reading.compose.embed_files {
             data::check_copied_directories(&existing.job, job, &project.copied_directories)?;
@@ -132,9 +139,10 @@ fn place(file: &mut CheckedFile, context: &Context<'_>) -> Result<(), Error> {
     if context.is_local {
         return Ok(());
     }
-    let paths_note = pins::pin_paths(job, &project.local_paths, &target, has_directory)
+    let paths_note = pins::pin_paths(job, &project.local_paths, &target, has_project_directory)
         .map_err(|error| Error { message: format!("{}: {}", file.name, error.message), ..error })?;
     let needs_note = pins::pin_needs(job, &target, context);
+    // One note about the pin is enough.
     file.notes.extend(paths_note.or(needs_note).or(kept_note).map(file_note));
 
     if let Some(existing) = context.existing {
@@ -163,6 +171,7 @@ fn keep_profile_services(job: &mut Job, existing: &Existing, skipped: &BTreeSet<
     for (name, group) in &kept {
         let mut group = (*group).clone();
         let exists = |other: &String| job.groups.contains_key(other) || kept_names.contains(&other.as_str());
+        // Drop the dependencies on groups that the new job does not have.
         group.depends_on.retain(|dependency| dependency.group.as_ref().is_none_or(exists));
         job.groups.insert((*name).clone(), group);
     }
@@ -175,7 +184,8 @@ fn keep_profile_services(job: &mut Job, existing: &Existing, skipped: &BTreeSet<
     ))
 }
 
-/// Fails if the job is pinned to a node that does not allow its paths, where it would wait forever.
+/// Fails if the job is pinned to a node that does not allow its paths, where it would wait forever. The
+/// caller must have removed the `allow_paths` notes if the node allows all paths.
 fn check_allowed_paths(job: &Job, target: &Target<'_>, notes: &[Note]) -> Result<(), Error> {
     let is_pinned = job.groups.values().any(|group| group.placement.node.is_some());
     if is_pinned

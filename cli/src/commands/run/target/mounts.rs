@@ -1,5 +1,8 @@
 //! Keeps a project's bind mounts real, or keeps them as copies, when another host submits the same files.
 //! Otherwise each change between the node and a CI runner would replace the containers.
+//!
+//! These are the two forms of a project. A checked file has the form that the flags select, and its
+//! `embedded` field has the form with copies.
 
 use std::path::{Path, PathBuf};
 
@@ -11,9 +14,10 @@ use crate::files::{self, CheckedFile, ReadOptions};
 /// The mounts whose content depends on the host and not on the project.
 const HOST_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
-/// Describes the mounted files of both forms of a project in their origins. Does nothing if a relative mount cannot
-/// be copied, because a change of its files would go unnoticed.
-pub(super) fn record(file: &mut CheckedFile, reading: &ReadOptions) {
+/// Stores this host's name and a hash of the mounted files in the job's origin, for both forms, so that a
+/// later submission can recognize the same files. Does nothing if no file can be copied, or if a relative
+/// mount cannot, because the hash would miss changes to that mount.
+pub(super) fn record_in_origin(file: &mut CheckedFile, reading: &ReadOptions) {
     let Some(embedded) = file.embedded.as_deref_mut() else { return };
     let (Ok([job]), Some(project)) = (embedded.result.as_deref(), &embedded.project) else { return };
     let tasks = job.groups.values().flat_map(|group| group.tasks.values());
@@ -46,9 +50,10 @@ fn mounted_directory(file: &CheckedFile, reading: &ReadOptions) -> Option<PathBu
     path.parent().map(Path::to_path_buf)
 }
 
-/// Reads the project again in the existing job's form, if another host has submitted the same files and the command
-/// chooses neither a form nor another node. Returns the options of that form.
-pub(super) fn keep_form(
+/// Replaces `file` with the project in the existing job's form, and returns the options that produce that
+/// form. Returns `None` and changes nothing unless another host has submitted the same files and the flags
+/// choose neither a form nor another node.
+pub(super) fn reread_in_existing_form(
     file: &mut CheckedFile,
     existing: &Existing,
     reading: &ReadOptions,
@@ -61,8 +66,9 @@ pub(super) fn keep_form(
     let is_same_from_other_host =
         origin.mounts.as_ref().is_some_and(|new| new.hash == old.hash && new.host != old.host);
     let chooses_form = reading.compose.embed_files || reading.compose.project_directory.is_some();
-    let is_pinned_there = existing.job.groups.values().any(|group| group.placement.node == reading.node);
-    let chooses_other_node = reading.node.is_some() && !is_pinned_there;
+    let is_pinned_to_requested_node =
+        existing.job.groups.values().any(|group| group.placement.node == reading.node);
+    let chooses_other_node = reading.node.is_some() && !is_pinned_to_requested_node;
     if !is_same_from_other_host || chooses_form || chooses_other_node {
         return None;
     }

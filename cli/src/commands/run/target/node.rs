@@ -22,7 +22,8 @@ pub(super) struct Context<'a> {
 
 /// The node that a project's paths and other needs refer to.
 pub(super) struct Target<'a> {
-    /// See [`chosen_node`].
+    /// The name or ID of the node that `--node` or a hostname constraint selects, or else of the node that
+    /// the existing job is pinned to or has its volumes on.
     pub chosen: Option<String>,
     /// The chosen node, or else the nodes with Docker on this host.
     pub candidates: Vec<&'a NodeView>,
@@ -66,6 +67,7 @@ fn chosen_node(job: &Job, context: &Context<'_>) -> Option<String> {
     pin.or_else(|| existing.bound_node.clone())
 }
 
+/// Returns whether a group has a `node.hostname` constraint that names this node.
 fn selects_by_hostname(job: &Job, node: &NodeView) -> bool {
     let Some(name) = node.attributes.get("hostname") else { return false };
     let constraint = format!("node.hostname == \"{name}\"");

@@ -1,4 +1,7 @@
 //! Pins the groups of a Compose project to the node that has their paths, volumes, networks or addresses.
+//!
+//! A pin is a group's `placement.node`. A "need" is a Docker volume, an external network or an address that
+//! may exist on only one host.
 
 use import::compose::LocalPath;
 use proto::error::Error;
@@ -6,8 +9,9 @@ use proto::model::{Group, Job};
 
 use super::node::{Context, Target};
 
-/// Keeps the pins of the existing job, because removing one would replace the service. Returns a note if
-/// nothing else ties the job to its node.
+/// Copies the existing job's pins to `job` where they name the chosen node, because removing a pin would
+/// replace the service. Returns a note on how to unpin the job if no path, need or volume ties it to the
+/// node.
 pub(super) fn keep_pins(
     job: &mut Job,
     paths: &[LocalPath],
@@ -17,6 +21,7 @@ pub(super) fn keep_pins(
     let existing = context.existing?;
     let has_needs = !paths.is_empty() || job.groups.values().any(|group| host_need(group).is_some());
     let is_tied = has_needs || existing.bound_node.is_some();
+    // An unneeded pin can be dropped if the job is stopped, or if the caller pins the job itself.
     if !is_tied && (existing.is_stopped || context.is_local) {
         return None;
     }
@@ -27,6 +32,7 @@ pub(super) fn keep_pins(
         if group.placement.node.is_some() || group.kind.is_per_node() {
             continue;
         }
+        // An unpinned group with a count of 0, such as a service of an inactive profile, is treated as new.
         let old = existing.job.groups.get(name).filter(|old| old.count > 0 || old.placement.node.is_some());
         let pin = match old {
             Some(old) => &old.placement.node,
@@ -56,13 +62,13 @@ fn inherited_pin(old: &Job) -> Option<String> {
     if active_groups.all(|group| group.placement.node.is_some()) { first_pin } else { None }
 }
 
-/// Pins the groups that mount local paths. Returns a note with the reason. `has_directory` says that
-/// `--project-directory` is set.
+/// Pins the groups that mount local paths, and returns a note with the reason. Fails if the node is unknown,
+/// or if a path depends on this host's home or project directory while the node is on another host.
 pub(super) fn pin_paths(
     job: &mut Job,
     paths: &[LocalPath],
     target: &Target<'_>,
-    has_directory: bool,
+    has_project_directory: bool,
 ) -> Result<Option<String>, Error> {
     let refuse = |path: &LocalPath, reason: &str, hint: &str| {
         let message = format!("`{}` mounts `{}`, but {reason}", path.group, path.written);
@@ -88,7 +94,7 @@ pub(super) fn pin_paths(
         return refuse(first, "this host is not a node with Docker", hint);
     };
     if !target.is_here
-        && !has_directory
+        && !has_project_directory
         && let Some(path) = paths.iter().find(|path| path.is_relative())
     {
         let hint = "run this command there, or pass the project's directory on that node with `--project-directory DIR`";
@@ -105,20 +111,23 @@ pub(super) fn pin_paths(
 
 /// Pins the groups that have a [`host_need`]. Returns a note with the reason, or on how to select the node.
 pub(super) fn pin_needs(job: &mut Job, target: &Target<'_>, context: &Context<'_>) -> Option<String> {
-    // A pin would replace these groups, although their node already meets their needs.
-    let settled = running_groups_with_needs(context);
-    // Settled groups may run on another node than this host's, so only a chosen node is safe next to them.
-    let node = if settled.is_empty() || target.chosen.is_some() { target.node() } else { None };
-    let is_constrained = job.colocate && job.groups.values().any(|group| has_constraints(group));
+    // Groups that already run get no new pin. It would replace their allocations, although their node already
+    // meets their needs.
+    let already_running = running_groups_with_needs(context);
+    // The running groups may be on any node. Pinning new groups to this host's node could separate them from
+    // the running ones, so in that case only `target.chosen` is used.
+    let node = if already_running.is_empty() || target.chosen.is_some() { target.node() } else { None };
+    // Colocated groups run on one node, so the constraints of one group apply to all.
+    let shares_constraints = job.colocate && job.groups.values().any(|group| has_constraints(group));
 
     let mut first_pin_note = None;
-    let mut first_unmet_need = None;
+    let mut first_unpinned_need = None;
     for (name, group) in &mut job.groups {
         let Some(need) = host_need(group) else { continue };
-        // A pin could contradict the file's constraints, or replicas that need a node each.
+        // A pin could contradict the file's constraints, or force replicas that need separate nodes onto one.
         let has_own_placement =
-            is_constrained || has_constraints(group) || (!job.colocate && group.count > 1);
-        let is_new = !settled.contains(&name);
+            shares_constraints || has_constraints(group) || (!job.colocate && group.count > 1);
+        let is_new = !already_running.contains(&name);
         if is_new && !has_own_placement && group.placement.node.is_none() {
             group.placement.node = node.cloned();
         }
@@ -126,7 +135,7 @@ pub(super) fn pin_needs(job: &mut Job, target: &Target<'_>, context: &Context<'_
         if let Some(node) = &group.placement.node {
             first_pin_note.get_or_insert_with(|| pin_note(&need, node));
         } else if is_new {
-            first_unmet_need.get_or_insert(need);
+            first_unpinned_need.get_or_insert(need);
         }
     }
 
@@ -136,7 +145,7 @@ pub(super) fn pin_needs(job: &mut Job, target: &Target<'_>, context: &Context<'_
     if context.nodes.len() <= 1 || target.chosen.is_some() {
         return None;
     }
-    let need = first_unmet_need?;
+    let need = first_unpinned_need?;
     Some(format!(
         "the job may start on a node that does not have {need}; if one node has it, pass `--node NAME`"
     ))

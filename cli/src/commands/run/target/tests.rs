@@ -36,8 +36,11 @@ impl Project {
         reading.compose.has_node = true;
         let paths = [path];
         let mut file = files::check(&paths, &reading, None).remove(0);
-        mounts::record(&mut file, &reading);
-        let kept = self.existing.as_ref().and_then(|it| mounts::keep_form(&mut file, it, &reading, &paths));
+        mounts::record_in_origin(&mut file, &reading);
+        let kept = self
+            .existing
+            .as_ref()
+            .and_then(|it| mounts::reread_in_existing_form(&mut file, it, &reading, &paths));
         let reading = kept.unwrap_or(reading);
         let (nodes, existing, is_local) = (&["n1", "n2"].map(node), self.existing.as_ref(), self.is_local);
         if let Err(error) =
