@@ -1,4 +1,6 @@
-//! The state that the parts of the network process share. Only the agent's messages change the catalog and the allocations.
+//! The state that the parts of the network process share.
+//!
+//! The catalog and the allocations come from the agent. The exit of a task also updates its allocation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

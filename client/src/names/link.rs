@@ -82,6 +82,7 @@ struct Sender<'s> {
     is_synced: bool,
     /// The certificate and the trusted CAs.
     credentials: Option<(pki::CertificateInfo, String)>,
+    /// The number of pings sent so far. See [`MAX_PINGS_BEFORE_SYNC`].
     pings: u32,
     /// The unanswered waits by their number.
     waits: BTreeMap<u64, Wait>,
@@ -89,7 +90,8 @@ struct Sender<'s> {
 }
 
 impl Link {
-    /// Connects to a process, and takes over its decisions about readiness. Removes the socket after a failure.
+    /// Connects to a process. An agent that is still starting also adopts its set of ready allocations. Kills
+    /// a process that does not answer, and removes the socket of a dead one.
     pub(super) async fn attach(socket: PathBuf, allocs: &LocalAllocs) -> io::Result<Self> {
         let mut stream = connect(&socket)?;
         let handshake = async {
@@ -196,7 +198,7 @@ impl<'s> Sender<'s> {
                     Event::Attached { .. } => {}
                 },
                 changes = catalog.next() => {
-                    // The first catalog follows the enrollment.
+                    // The first catalog arrives after the node has enrolled, so there may be new credentials.
                     self.send_credentials(inputs).await?;
                     self.send_catalog(&changes, &process.settings).await?;
                 }
@@ -236,7 +238,8 @@ impl<'s> Sender<'s> {
     async fn send_credentials(&mut self, inputs: &Inputs) -> io::Result<()> {
         let Some(credentials) = &inputs.credentials else { return Ok(()) };
         let current = credentials.identity().map(|certificate| (certificate, credentials.trust_pem()));
-        // New servers that await a restore issue a certificate that no other node accepts, but they grant no session.
+        // Replace credentials only during a session. New servers that await a restore grant no session, and
+        // issue a certificate that no other node would accept.
         if current == self.credentials || (self.credentials.is_some() && !(inputs.has_session)()) {
             return Ok(());
         }
@@ -300,7 +303,8 @@ fn connect(socket: &Path) -> io::Result<UnixStream> {
     UnixStream::from_std(stream.into())
 }
 
-/// Removes the socket, and kills the process if it still has its end of the connection, which proves its PID.
+/// Removes the socket, and kills the process if its end of the connection is still open. Otherwise, the
+/// process may have exited, and its PID may belong to another program.
 fn terminate(stream: &UnixStream, socket: &Path) {
     let is_open = rustix::net::send(stream, &[], rustix::net::SendFlags::NOSIGNAL).is_ok();
     let peer_pid = stream.peer_cred().ok().and_then(|peer| peer.pid());

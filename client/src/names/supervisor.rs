@@ -40,7 +40,8 @@ const CRASH_LOOP: u32 = 3;
 /// How often the problems of the processes are copied to the node conditions.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A link that fails for the second time is no passing problem. The delay lets the servers notice a lost node first.
+/// The delay before a flapping peer link becomes a node condition. It is short because the link has already
+/// failed twice, but lets the servers notice a lost node first.
 const FLAPPING_DELAY: Duration = Duration::from_secs(5);
 
 /// The variables that a network process does not inherit.
@@ -89,8 +90,9 @@ impl Supervisor {
         let log = directory.join(LOG);
         let fault = self.conditions.scoped(format!("{kind} process"));
         let purpose = if self.is_ingress() { "serves routes" } else { "provides service names" };
-        // A node on which service names have never worked has no fault. Its status gives the reason.
-        let mut is_expected = self.is_ingress() || !self.processes.is_empty();
+        // If service names have never worked on this node, a failed start raises no node condition. Only the
+        // status gives the reason.
+        let mut is_expected_to_run = self.is_ingress() || !self.processes.is_empty();
         let mut failures = 0u32;
         loop {
             let started = self.ensure_running(&directory).await;
@@ -98,7 +100,7 @@ impl Supervisor {
 
             let cause = match started {
                 Ok(Process { retired, .. }) => {
-                    is_expected = true;
+                    is_expected_to_run = true;
                     let is_stable =
                         retired.run_until_cancelled(self.report_for(STABLE_AFTER)).await.is_some();
                     if is_stable {
@@ -113,7 +115,7 @@ impl Supervisor {
             };
 
             failures = failures.saturating_add(1);
-            if failures >= CRASH_LOOP && is_expected {
+            if failures >= CRASH_LOOP && is_expected_to_run {
                 let problem = Problem::new(format!("the process that {purpose} {cause}"));
                 fault.set(Some(problem.affecting(self.affected()).after(Duration::ZERO)));
             }

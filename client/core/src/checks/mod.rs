@@ -240,7 +240,7 @@ impl CheckState {
         self
     }
 
-    /// Returns whether the check fails, but only because it gets no answer in time.
+    /// Returns whether the check is failing, but its last run has either timed out or already passed.
     #[must_use]
     pub fn is_slow(&self) -> bool {
         self.status == CheckStatus::Failing

@@ -80,11 +80,13 @@ pub fn forwarded_target(route: &Route, target: &str) -> String {
     if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") }
 }
 
+/// Returns whether `path` is `prefix` itself or lies below it.
 fn is_below(path: &str, prefix: &str) -> bool {
     path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Rails and other frameworks serve `/admin.json` like `/admin`.
+/// Like [`is_below`], but also accepts an extension, because Rails and others serve `/admin.json` like
+/// `/admin`.
 fn may_mean(path: &str, prefix: &str) -> bool {
     path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '.']))
 }
@@ -102,7 +104,8 @@ fn decodings(path: &str) -> Vec<String> {
     readings.into_iter().flat_map(|reading| std::iter::successors(Some(reading), decode).take(3)).collect()
 }
 
-/// Removes every difference that some application ignores. Returns `None` for a path that has a dot segment.
+/// Normalizes the differences that applications are known to ignore, such as case, repeated slashes and
+/// parameters. Returns `None` for a path that has a dot segment.
 fn simplify(path: &str) -> Option<String> {
     let mut simple = String::new();
     for segment in path.split(['/', '\\']) {

@@ -15,7 +15,8 @@ pub struct Connect {
     pub alloc: AllocId,
     /// Whether the caller used the address of a slot, which ignores health.
     pub is_by_slot: bool,
-    /// Whether the caller has no better copy than one whose checks time out.
+    /// Whether the caller accepts a slow copy (see [`LocalAlloc::is_slow`]), usually because it has no better
+    /// one.
     #[serde(default)]
     pub accepts_slow: bool,
     pub port: PortRef,

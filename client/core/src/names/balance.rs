@@ -165,7 +165,9 @@ impl Routes {
             .collect()
     }
 
-    /// Returns whether an address without a candidate is likely to get one soon, because a copy stops or starts.
+    /// Returns whether a group's address without a candidate is likely to get one soon. That is assumed if a
+    /// reachable node has a copy that is not listed as failing its checks, because such a copy is probably
+    /// stopping or starting. Always false for the address of a slot.
     #[must_use]
     pub fn expects_copy(&self, catalog: &Catalog, address: Ipv4Addr) -> bool {
         let Some(target) = catalog.target(address) else { return false };
@@ -196,7 +198,8 @@ impl Routes {
 
 /// Returns the next candidate to try, in round-robin order among the best ones.
 ///
-/// A node comes last if it has missed a heartbeat (`is_late`), or if the connection has already tried one of its copies.
+/// Within a rank, a copy comes last if its node is unreliable (`is_late`), or if the connection has already
+/// tried another copy on that node.
 #[must_use]
 pub fn choose(
     candidates: &[Candidate],

@@ -123,8 +123,10 @@ pub fn is_essential(spec: &Spec, task: &str) -> bool {
         .is_some_and(|lifecycle| lifecycle == Lifecycle::Main || (lifecycle.is_sidecar() && has_service()))
 }
 
-/// Returns whether the allocation may get new connections. Returns `None` if that depends on a check that has had
-/// no result since the agent started or the check was added, or that only times out. The previous answer then stays valid.
+/// Returns whether the allocation may get new connections, or `None` if the previous decision stays valid.
+///
+/// The result is `None` if the only checks that do not pass have no result yet, or are *slow*. A failing
+/// check is slow if it has timed out, or if it succeeds again but not yet often enough to pass.
 #[must_use]
 pub fn readiness<'c>(
     spec: &Spec,
@@ -133,7 +135,8 @@ pub fn readiness<'c>(
     checks: impl Fn(&str) -> CheckStates<'c>,
 ) -> Option<bool> {
     let is_ending = flags.stop_requested || flags.node_shutdown || flags.timed_out;
-    // If the end of a task ends the allocation, the other tasks are stopping.
+    // Ended tasks are skipped. If the end of a task ends the allocation, the other tasks are stopping, and
+    // that makes the allocation not ready.
     let essential = || {
         tasks.iter().filter(|(name, task)| is_essential(spec, name) && !matches!(task.phase, Phase::Ended(_)))
     };

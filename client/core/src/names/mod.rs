@@ -19,9 +19,10 @@ use serde::{Deserialize, Serialize};
 pub struct LocalAlloc {
     pub group: GroupKey,
     pub slot: u32,
-    /// Whether its main tasks run and pass their checks, and it is not stopping.
+    /// Whether it may get new connections. See [`local::readiness`].
     pub is_ready: bool,
-    /// Whether its checks time out. It stays ready, but only for callers that have no other copy.
+    /// Whether a failing check has timed out or is still recovering. A ready allocation then stays ready, but
+    /// only for callers that have no better copy.
     #[serde(default)]
     pub is_slow: bool,
     pub access: Access,

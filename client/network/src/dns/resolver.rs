@@ -16,7 +16,7 @@ use crate::firewall::RANGE_PROBLEM;
 use crate::resolv_conf::{DNS_PORT, MAX_SERVERS, ResolvConf, docker_servers};
 use crate::tables::Tables;
 
-/// The number of UDP requests and TCP connections in progress.
+/// The limit on UDP requests and TCP connections in progress.
 const MAX_REQUESTS: usize = 512;
 const MAX_EARLIER_DOMAINS: usize = 4;
 
@@ -76,6 +76,8 @@ impl Resolver {
     /// Returns the response to a request, or `None` if it gets none.
     pub(super) async fn respond(&self, protocol: Protocol, flow: Flow, bytes: &[u8]) -> Option<Vec<u8>> {
         let request = Request::parse(bytes)?;
+        // Name servers often allow updates and zone transfers by address. A process has the host's address
+        // anyway, but a container must not gain its rights.
         let resolution = match flow.origin {
             _ if request.is_lookup() => self.wait_for_resolution(flow, &request).await,
             Origin::Host(_) => Resolution::Foreign,
@@ -138,7 +140,8 @@ impl Resolver {
         let group = caller.map(|alloc| &alloc.group);
 
         let as_written = resolve(&catalog, group, &labels, None);
-        // Docker copies the host's `ndots` into containers.
+        // A caller of `BARE_FIRST_NAME_SERVER` tries the bare name first, so no search domain needs to be
+        // removed. That does not hold if the host sets `ndots`, which Docker copies into containers.
         let appends_first = *flow.destination.ip() != BARE_FIRST_NAME_SERVER || host.sets_ndots;
         if as_written != Resolution::Foreign || !appends_first {
             return as_written;
@@ -159,7 +162,9 @@ impl Resolver {
     }
 
     fn upstreams(&self, flow: Flow) -> Vec<SocketAddr> {
-        // A process fails over by itself. It may also be the host's first name server, which must not get its own query.
+        // The query of a process goes only to the server that it asked, because its resolver fails over by
+        // itself. The process may also be one of the host's name servers, which must not get its own query
+        // back.
         if let Origin::Host(_) = flow.origin {
             return vec![flow.destination.into()];
         }

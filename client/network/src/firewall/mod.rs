@@ -89,6 +89,7 @@ pub async fn remove() -> io::Result<()> {
     routes::remove().await.and(exceptions::update(&[]).await)
 }
 
+/// Updates `routing` whenever the host's routes or the range of virtual addresses change. Never returns.
 async fn follow_routes(tables: &Tables, routing: watch::Sender<Option<Routing>>) {
     let monitor = Monitor::routes();
     let mut catalog = tables.catalog.subscribe();
@@ -134,6 +135,7 @@ async fn update_routing(
     }
 }
 
+/// Keeps the host's own firewall open for the redirected connections. Never returns.
 async fn maintain_exceptions(tables: &Tables, ports: Ports) {
     let monitor = Monitor::other_rules();
     loop {
@@ -169,6 +171,8 @@ struct Installed {
     renewed: Instant,
 }
 
+/// Keeps the nftables table current, renews its lease, and restores it after another program has changed it.
+/// Never returns.
 async fn maintain_table(
     tables: &Tables,
     ports: Ports,

@@ -73,7 +73,8 @@ impl Monitor {
     }
 }
 
-/// Returns `None` unless the message is about a table, a chain or a rule.
+/// Returns whether a message concerns minijob's table, or `None` if it is not about a table, a chain or a
+/// rule.
 fn is_own_rule(kind: u16, body: &[u8]) -> Option<bool> {
     if !(NFT_MSG_NEWTABLE..=NFT_MSG_DELRULE).contains(&kind) {
         return None;

@@ -24,6 +24,7 @@ pub(super) struct Routes {
     /// A route that leads elsewhere, as `ip route` prints it.
     pub(super) conflict: Option<String>,
     has_default: bool,
+    /// Whether the range already has its route through [`INTERFACE`].
     has_own: bool,
 }
 

@@ -136,7 +136,7 @@ fn lease_elements() -> String {
     format!("add element inet {TABLE} lease {}\n", set(elements))
 }
 
-/// Deleting a table fails if it does not exist.
+/// Returns a script that deletes the table. It adds the table first, because deleting a missing table fails.
 fn delete_table() -> String {
     format!("add table inet {TABLE}\ndelete table inet {TABLE}\n")
 }

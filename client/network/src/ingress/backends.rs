@@ -78,7 +78,7 @@ pub(super) enum Sender {
 /// The error contains the request if no part of it was written.
 type Sent = Result<Response<Incoming>, Box<TrySendError<Request<Upload>>>>;
 
-/// A connection in use. Dropping the lease makes it available again.
+/// A connection in use. Dropping the lease returns it to the idle connections, if it can be reused.
 pub(super) struct Lease {
     backends: Arc<Backends>,
     /// `None` only while the lease is dropped.
@@ -140,6 +140,8 @@ impl Backends {
             let turn = route.target.as_ref().map_or(0, |target| self.proxy.peers().next_turn(target));
             let order = Order { turn, ejected: Some(route.health().ejected(boottime())) };
             let reused = self.take_idle(route, version, &order, max_idle);
+            // Sending consumes the request. Keep a duplicate in case the backend has just closed the idle
+            // connection.
             let may_need_repeat = is_repeatable && reused.is_some();
             let duplicate = may_need_repeat.then(|| without_body(&request));
             let mut connection = match reused {

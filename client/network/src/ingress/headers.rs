@@ -57,7 +57,8 @@ pub(super) enum Protocol {
 }
 
 impl Origin {
-    /// Returns `None` for a request that a backend could read differently.
+    /// Returns `None` for a request that is malformed, or that a backend could parse differently than the
+    /// ingress.
     pub(super) fn of(head: &Parts, peer: &Peer, trusted: &[IpNet]) -> Option<Self> {
         let all = |name: HeaderName| head.headers.get_all(name).into_iter().map(HeaderValue::as_bytes);
         let is_plain = head.method != Method::CONNECT
@@ -92,7 +93,8 @@ impl Origin {
 }
 
 impl Protocol {
-    /// Other upgrades than to WebSocket are not forwarded, because one to `h2c` would bypass the rules of all routes.
+    /// Chooses the protocol for a request. Only upgrades to WebSocket are forwarded, because one to `h2c`
+    /// would bypass the rules of all routes.
     pub(super) fn of(head: &Parts) -> Self {
         let content_type = tokens(&head.headers, header::CONTENT_TYPE).next().unwrap_or_default();
         let is_grpc = content_type.split(['+', ';']).next() == Some("application/grpc");
@@ -181,7 +183,7 @@ fn add_origin(headers: &mut HeaderMap, origin: &Origin, route: &Route) -> Option
     headers.insert(FORWARDED_FOR, client.clone());
     headers.insert(REAL_IP, client);
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
-    // Only the values of a trusted proxy are left here.
+    // Existing values are kept. They come from a trusted proxy, because all others have been removed.
     headers.entry(FORWARDED_HOST).or_insert_with(|| origin.authority.clone());
     headers.entry(FORWARDED_PORT).or_insert_with(|| origin.port.unwrap_or(usual_port).into());
     if route.strip_prefix {

@@ -39,7 +39,7 @@ use crate::tables::Tables;
 
 /// The limit on client connections, and on requests in progress. Each gets at most a quarter of the file descriptors.
 const MAX_CONNECTIONS: u64 = 32_768;
-/// One client can then keep one core busy with wrong passwords.
+/// The limit on concurrent password checks. Each keeps a core busy, and any client can cause them.
 const MAX_PASSWORD_CHECKS: usize = 2;
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -19,6 +19,7 @@ const ABANDONED: u16 = 499;
 /// The facts about one request. They are filled in as the request proceeds, and recorded on drop.
 pub(super) struct Outcome<'r> {
     ingress: &'r Ingress,
+    /// The line for the access log. `None` if the log is turned off.
     entry: Option<Entry>,
     started: Instant,
     pub(super) route: Option<&'r ActiveRoute>,
@@ -73,7 +74,7 @@ impl<'r> Outcome<'r> {
         Some(Visit { client: *client, method: method.as_str(), url, is_page: *is_page, copy: self.alloc() })
     }
 
-    /// Marks the copy for a probe, because the request is slow.
+    /// Requests a probe of the copy because the request is slow, or of all copies if none has received it.
     pub(super) fn suspect(&self) {
         if let Some((route, visit)) = self.route.zip(self.visit()) {
             route.health().suspect(visit);
@@ -92,12 +93,18 @@ impl<'r> Outcome<'r> {
         match self.status {
             // The body was incomplete, so this answer is not the copy's.
             Some(StatusCode::BAD_REQUEST) if self.error.is_some() => {}
+            // A client may end a stream at any time, so this causes a probe but is no failure.
             None if is_stream => health.suspect(visit),
             status => has_failed = health.record(visit, status.map(u16::from), latency, now),
         }
 
-        let has_waited = visit.copy.is_some() || latency >= SUSPECT_AFTER;
-        self.status.is_none() && has_waited && (has_failed || health.is_unresponsive(visit.copy, now))
+        // Clients also give up for their own reasons, such as a closed tab. The route is blamed only if a
+        // copy had the request or the client waited long for one, and the answer was overdue or the copy is
+        // unresponsive.
+        let had_chance_to_answer = visit.copy.is_some() || latency >= SUSPECT_AFTER;
+        let has_given_up = self.status.is_none();
+        let is_route_at_fault = || has_failed || health.is_unresponsive(visit.copy, now);
+        has_given_up && had_chance_to_answer && is_route_at_fault()
     }
 }
 

@@ -50,7 +50,7 @@ impl Ingress {
             None => Err(StatusCode::BAD_REQUEST),
         };
 
-        let mut response = answer.unwrap_or_else(error_page);
+        let mut response = answer.unwrap_or_else(status_page);
         if is_head && let Reply::Own(text) = response.body_mut() {
             *text = None;
         }
@@ -154,6 +154,8 @@ impl Ingress {
         Ok(response.map(|_| Reply::Own(None)))
     }
 
+    /// Checks the basic authentication of a request. Fails with 401, or with 429 if too many checks are
+    /// running.
     async fn authenticate(&self, users: Arc<Users>, head: &Parts, client: &Owner) -> Result<(), StatusCode> {
         let (user, password) = headers::basic_credentials(&head.headers).ok_or(StatusCode::UNAUTHORIZED)?;
         let is_correct = match users.check(&user, &password) {
@@ -217,8 +219,8 @@ fn challenge_answer(routes: &Routes, host: &str, path: &str) -> Option<String> {
     let thumbprint = routes.config.thumbprint.as_ref()?;
 
     let is_token = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    let is_ordered = routes.table.of_host(host).iter().any(|route| route.spec.tls == RouteTls::Auto);
-    (is_token && is_ordered).then(|| format!("{token}.{thumbprint}"))
+    let uses_acme = routes.table.of_host(host).iter().any(|route| route.spec.tls == RouteTls::Auto);
+    (is_token && uses_acme).then(|| format!("{token}.{thumbprint}"))
 }
 
 /// Returns the path and the query.
@@ -231,14 +233,14 @@ fn redirect(head: &Parts, location: String) -> Answer {
     let status =
         if head.method.is_safe() { StatusCode::MOVED_PERMANENTLY } else { StatusCode::PERMANENT_REDIRECT };
 
-    let mut response = error_page(status);
+    let mut response = status_page(status);
     let location = location.try_into().map_err(|_| StatusCode::BAD_REQUEST)?;
     response.headers_mut().insert(header::LOCATION, location);
     Ok(response)
 }
 
 /// Returns a page that says nothing but its status.
-fn error_page(status: StatusCode) -> Response<Reply> {
+fn status_page(status: StatusCode) -> Response<Reply> {
     let mut response = page(status, format!("{status}\n"));
     if status == StatusCode::UNAUTHORIZED {
         let challenge = HeaderValue::from_static("Basic realm=\"restricted\", charset=\"UTF-8\"");

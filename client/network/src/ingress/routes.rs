@@ -32,6 +32,7 @@ pub(super) struct RouteState {
     pub(super) is_stopped: bool,
     /// `None` is the web UI.
     pub(super) target: Option<Target>,
+    /// The owner against whose limit the route's requests count.
     pub(super) owner: Owner,
     /// `None` without `basic_auth`.
     pub(super) users: Option<Arc<Users>>,
@@ -84,6 +85,7 @@ impl Routes {
         suspects
     }
 
+    /// Evaluates the health of all copies, and returns the verdicts with the traffic since the last call.
     pub(super) fn take_report(&self) -> TrafficReport {
         let verdicts =
             self.by_name.iter().flat_map(|(name, route)| route.health().evaluate(name, boottime()));

@@ -26,7 +26,8 @@ const LATE_AFTER: Duration = Duration::from_millis(1_500);
 /// process may have been upgraded.
 const DEAD_AFTER: Duration = Duration::from_secs(5);
 
-/// A node that dies twice within this time stays a problem for as long, and its copies are tried last.
+/// A node that dies twice within this time is *flapping*. For the same time afterward, it is reported as a
+/// problem and its copies are tried last.
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 /// The shortest time between two changes from one node. It bounds the work that a node can cause.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
@@ -54,6 +55,7 @@ struct Status {
     alive: Option<Alive>,
     /// The last error since the last announcement.
     error: Option<String>,
+    /// Why the last test connection of [`probe`] has failed, if it has.
     probe_error: Option<String>,
     last_death: Option<Death>,
 }
@@ -128,7 +130,7 @@ impl Link {
     }
 
     /// Returns whether the link still leads to the node of this entry. A link without a key adopts the entry's.
-    pub(super) fn matches(&self, entry: &NodeEntry) -> bool {
+    pub(super) fn adopt_or_check_key(&self, entry: &NodeEntry) -> bool {
         entry.key.is_none_or(|key| *self.key.get_or_init(|| key) == key)
     }
 

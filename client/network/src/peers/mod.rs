@@ -43,8 +43,11 @@ pub struct Peers {
     state: Mutex<State>,
     /// The ready allocations of this node.
     ready: watch::Sender<Arc<BTreeSet<AllocId>>>,
+    /// The virtual addresses that accept connections, because they have a candidate or have lost it only
+    /// recently.
     pub live: watch::Sender<BTreeSet<Ipv4Addr>>,
-    /// Changes after each pass. True if every link has had its first result.
+    /// Notifies after each *pass*, which updates the links and the live addresses. The value is true if every
+    /// link has either received an answer or failed.
     pub passes: watch::Sender<bool>,
     needs_pass: Notify,
 }
@@ -190,7 +193,7 @@ impl Peers {
         }
     }
 
-    /// Waits until every link has had its first result, but at most for a second.
+    /// Waits until every link has either received an answer or failed, but at most for a second.
     pub async fn settled(&self) {
         let mut passes = self.passes.subscribe();
         let wait = async {
@@ -235,8 +238,9 @@ impl Peers {
         self.live.send_if_modified(|live| state.update_live(live, changes.live, now));
 
         state.reset_removed_callers(&catalog);
-        let has_callers = has_allocs || catalog.ingress().is_some();
-        self.update_links(&mut state, &catalog, has_callers);
+        // Only tasks and the ingress open connections to the copies on other nodes.
+        let needs_links = has_allocs || catalog.ingress().is_some();
+        self.update_links(&mut state, &catalog, needs_links);
         self.passes.send_replace(state.links.values().all(|task| task.link.has_result()));
         self.report_lost_copies(&state, &catalog);
 
@@ -261,14 +265,16 @@ impl Peers {
         self.state.lock().links.get(&node).map(|task| task.link.clone())
     }
 
-    /// Keeps a link to each node that has a copy or an open connection, and reports the links that fail.
-    fn update_links(self: &Arc<Self>, state: &mut State, catalog: &Catalog, has_callers: bool) {
+    /// Keeps a link to each node that has an open connection or, with `needs_links`, a copy. Closes the other
+    /// links, and reports those that fail.
+    fn update_links(self: &Arc<Self>, state: &mut State, catalog: &Catalog, needs_links: bool) {
         let is_peer = |node: &NodeId| *node != self.tables.node && catalog.nodes().contains_key(node);
-        let wanted: BTreeSet<_> = state.routes.hosts().filter(|node| has_callers && is_peer(node)).collect();
+        let wanted: BTreeSet<_> = state.routes.hosts().filter(|node| needs_links && is_peer(node)).collect();
 
         state.links.retain(|node, task| {
             let is_used = wanted.contains(node) || Arc::strong_count(&task.link) > IDLE_LINK_REFERENCES;
-            let entry = catalog.nodes().get(node).filter(|entry| is_used && task.link.matches(entry));
+            let entry =
+                catalog.nodes().get(node).filter(|entry| is_used && task.link.adopt_or_check_key(entry));
             let problem = entry.filter(|entry| entry.is_up).and_then(|entry| task.link.problem(entry));
             task.replace_problem(&self.tables, problem);
 

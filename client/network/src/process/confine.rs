@@ -23,14 +23,19 @@ const CAPABILITIES: CapabilitySet =
 
 /// No task has this UID, so none can send a signal to the ingress process.
 const INGRESS_UID: u32 = proto::model::JOB_UIDS.start - 1;
-/// An unprivileged container has only the low UIDs.
+/// The fallback for an agent in an unprivileged container, which has only the low UIDs.
 const NOBODY: u32 = 65_534;
 
-/// A flood of clients must end the ingress process rather than a database.
+/// No protection from the OOM killer: a flood of clients should end the ingress process rather than a
+/// database.
 const INGRESS_OOM_SCORE: &str = "0";
-/// All connections to service names on the node end with the network process.
+/// Protects the network process from the OOM killer, because all connections to service names would end with
+/// it.
 const NETWORK_OOM_SCORE: &str = "-900";
 
+/// Detaches the process from the agent, and sets its limits. A network process also drops most capabilities,
+/// while an ingress process calls [`drop_root`] later.
+///
 /// Call this before any thread exists, because capabilities belong to a thread.
 pub(super) fn enter(is_ingress: bool) -> io::Result<()> {
     rustix::process::setsid()?;

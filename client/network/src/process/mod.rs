@@ -60,7 +60,9 @@ struct Process {
     synced: CancellationToken,
     /// Canceled when the process has retired its predecessors, and so owns the firewall rules.
     in_charge: CancellationToken,
+    /// Canceled when a successor has taken over.
     retired: CancellationToken,
+    /// Canceled by [`Request::Quit`].
     quit: CancellationToken,
 }
 
@@ -285,7 +287,8 @@ impl Process {
         timeout(PEER_TIMEOUT, agents.wait_for(|count| *count > 0)).await.ok();
 
         while !self.quit.is_cancelled() {
-            // An ingress process may not look at the path.
+            // An ingress process has dropped root and cannot access the path, so the open file is checked
+            // too.
             let is_unlinked = rustix::fs::fstat(&file).is_ok_and(|status| status.st_nlink == 0);
             if is_unlinked || socket.try_exists().is_ok_and(|exists| !exists) {
                 return "its control socket was deleted";

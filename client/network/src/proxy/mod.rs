@@ -83,7 +83,8 @@ impl Proxy {
         &self.0.peers
     }
 
-    /// Returns the virtual addresses that have a copy to connect to. Only [`Self::serve`] updates them.
+    /// Returns the virtual addresses that have a copy to connect to, or have lost their last one only
+    /// recently. They are updated only while the proxy or the ingress serves.
     #[must_use]
     pub fn live(&self) -> watch::Receiver<BTreeSet<Ipv4Addr>> {
         self.0.peers.live.subscribe()
@@ -190,6 +191,7 @@ impl Proxy {
         }
     }
 
+    /// Authenticates a tunnel from another node, and serves its one request.
     async fn serve_node(self, socket: TcpStream, ticket: Ticket, stop_links: CancellationToken) {
         let Some(tls) = &self.0.peers.tls else { return };
         let Ok(from) = socket.peer_addr() else { return };
@@ -239,10 +241,12 @@ impl Proxy {
         stop.run_until_cancelled(self.0.peers.announce(peer, stream)).await;
     }
 
+    /// Connects another node to the local agent, which waits for the volumes of the move `id`.
     async fn serve_transfer(&self, stream: &mut Stream, node: &Owner, id: u64) {
         let Ok(_permit) = self.0.limits.tunnels.try_acquire(node, 1) else { return };
 
-        // Any task could take over the name of the socket if the agent exits.
+        // Only root is accepted, because any task could bind the abstract socket's name after the agent has
+        // exited.
         let is_root = |agent: &UnixStream| agent.peer_cred().is_ok_and(|peer| peer.uid() == 0);
         let agent = UnixStream::connect(tunnel::transfer_socket(id)).await.ok().filter(is_root);
         let Some(mut agent) = answer(stream, agent.ok_or(Refusal::Closed)).await else { return };

@@ -75,7 +75,8 @@ impl Proxy {
         let started = Instant::now();
         let order = Order { turn: peers.next_turn(&target), ejected: None };
 
-        // A held connection also waits until the new copy listens, because one without a check is ready earlier.
+        // A connection is *held* if its address has lost its last copy but is still live. It keeps retrying
+        // even after a new copy is ready, because a copy without a check is ready before it listens.
         let mut is_held = peers.is_holding(address);
         loop {
             let port = PortRef::Number(destination.port());
@@ -147,16 +148,16 @@ impl Proxy {
         let mut passes = peers.passes.subscribe();
         let mut tried = Vec::new();
         let mut attempts = FuturesUnordered::new();
-        let mut next_at = Instant::now();
-        let mut give_up_at = next_at + CANDIDATE_TIMEOUT;
+        let mut next_attempt_at = Instant::now();
+        let mut give_up_at = next_attempt_at + CANDIDATE_TIMEOUT;
         let mut error = io::Error::other("no copy is ready");
-        let mut is_final = false;
-        let mut has_met_slow = false;
+        let mut is_refusal_final = false;
+        let mut was_refused_as_slow = false;
         let mut accepts_slow = false;
 
         loop {
             let may_start = attempts.len() < MAX_PARALLEL_ATTEMPTS && tried.len() < MAX_ATTEMPTS;
-            let mut is_due = may_start && next_at <= Instant::now();
+            let mut is_due = may_start && next_attempt_at <= Instant::now();
             if is_due && let Some((copy, link)) = peers.choose(target, &tried, order) {
                 tried.push(copy);
                 let request = Connect {
@@ -167,16 +168,17 @@ impl Proxy {
                     port: port.clone(),
                 };
                 attempts.push(self.attempt(request, link));
-                next_at = Instant::now() + NEXT_ATTEMPT_AFTER;
+                next_attempt_at = Instant::now() + NEXT_ATTEMPT_AFTER;
                 is_due = false;
             }
 
-            if attempts.is_empty() && has_met_slow && !accepts_slow {
+            // No better copy has accepted the connection, so start the second round.
+            if attempts.is_empty() && was_refused_as_slow && !accepts_slow {
                 accepts_slow = true;
                 tried.clear();
                 continue;
             }
-            if attempts.is_empty() && (is_final || give_up_at <= Instant::now()) {
+            if attempts.is_empty() && (is_refusal_final || give_up_at <= Instant::now()) {
                 return Err(io::Error::other(format!("{}: {error}", target.group.host_name(target.slot))));
             }
 
@@ -185,19 +187,20 @@ impl Proxy {
                 Some(result) = attempts.next() => match result {
                     Ok(Ok(upstream)) => return Ok(upstream),
                     Ok(Err(refusal)) => {
-                        // Another copy would give the same answer, so waiting for one is useless.
-                        is_final = matches!(refusal, Refusal::Denied | Refusal::Closed);
-                        has_met_slow |= refusal == Refusal::Slow;
+                        // The remaining candidates are still tried, but waiting for a new one is useless
+                        // after these refusals.
+                        is_refusal_final = matches!(refusal, Refusal::Denied | Refusal::Closed);
+                        was_refused_as_slow |= refusal == Refusal::Slow;
                         error = io::Error::other(refusal);
-                        next_at = Instant::now();
-                        give_up_at = next_at + CANDIDATE_TIMEOUT;
+                        next_attempt_at = Instant::now();
+                        give_up_at = next_attempt_at + CANDIDATE_TIMEOUT;
                     }
                     Err(failure) => {
                         error = pki::tls::with_explanation(failure);
-                        next_at = Instant::now();
+                        next_attempt_at = Instant::now();
                     }
                 },
-                () = sleep_until(next_at), if may_start && !is_due => {}
+                () = sleep_until(next_attempt_at), if may_start && !is_due => {}
                 // An attempt is due, but there is no candidate. The next pass may find one.
                 _ = passes.changed(), if is_due => {}
                 () = sleep_until(give_up_at), if attempts.is_empty() => {}

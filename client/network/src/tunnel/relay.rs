@@ -119,7 +119,8 @@ impl Flow {
         }
     }
 
-    /// Returns an error that the destination has had without a read or a write.
+    /// Returns an earlier write error, or an error that is pending on the destination. Marks the flow as
+    /// abandoned if the destination has closed its socket.
     fn check(&mut self, to: &dyn Socket, reverse: &Self) -> io::Result<()> {
         if let Some(kind) = self.write_error {
             return Err(kind.into());
@@ -169,6 +170,7 @@ impl Relay<'_> {
                 return Poll::Pending;
             }
 
+            // A socket that is not being read does not report a reset, so check both at intervals.
             ready!(self.checks.poll_tick(context));
             self.outward.check(self.far, &self.inward)?;
             self.inward.check(self.near, &self.outward)?;

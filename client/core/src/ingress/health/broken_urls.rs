@@ -11,24 +11,28 @@ use proto::time::BootTime;
 use super::Visit;
 use super::requests::{Key, Recent};
 
+/// The failures of broken URLs count once they affect more clients than this, or more than [`MAX_ENDPOINTS`].
 const MAX_CLIENTS: usize = 10;
 const MAX_ENDPOINTS: usize = 2;
 const MEMORY: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(super) struct BrokenUrls {
+    /// The URLs that have failed without a known earlier success.
     urls: Recent,
     clients: Distinct<IpAddr>,
     endpoints: Distinct<Key>,
 }
 
 impl BrokenUrls {
-    /// Records the failure of a URL that has never worked. Returns whether it counts against the copy.
+    /// Records the failure of a URL that is not known to have worked. Returns whether it counts against the
+    /// copy.
     pub(super) fn record(&mut self, visit: Visit<'_>, has_endpoint_worked: bool, now: BootTime) -> bool {
         let is_repeated = self.urls.contains(visit.exact());
         self.urls.add(visit.exact());
 
-        // If `/item/7` has worked, `/item/8` is expected to work too.
+        // If `/item/7` has worked, `/item/8` is expected to work too, so its first failure counts. Further
+        // failures of `/item/8` may only mean that this one item is broken.
         if has_endpoint_worked && (!is_repeated || !visit.has_parameters()) {
             return true;
         }
@@ -50,7 +54,8 @@ impl<T> Default for Distinct<T> {
 }
 
 impl<T: PartialEq> Distinct<T> {
-    /// Returns whether there are now more than `limit` values.
+    /// Adds or refreshes a value, and drops the expired ones. Returns whether there are now more than `limit`
+    /// values.
     fn add(&mut self, value: T, limit: usize, now: BootTime) -> bool {
         self.0.retain(|(other, at)| *other != value && now.since(*at) < MEMORY);
         if self.0.len() > limit {

@@ -28,9 +28,11 @@ use self::visitors::{Tally, Visitors};
 
 /// A request without an answer for this long makes its copy a suspect.
 pub const SUSPECT_AFTER: Duration = Duration::from_secs(1);
-/// A copy whose probe takes this long gets no requests, unless it answers others.
+/// The least time after which a probe is *late*. Its copy is then ejected, unless it has answered another
+/// request within this time.
 const LATE_AFTER: Duration = Duration::from_secs(2);
-/// The least time after which a probe has failed.
+/// The shortest time limit for the probe of a page with a known latency, unless the route's timeout is
+/// shorter.
 const MIN_TIME_LIMIT: Duration = Duration::from_secs(10);
 /// A client that gives up sooner may only have left the page.
 const MIN_ABANDONED: Duration = Duration::from_secs(2);
@@ -38,7 +40,9 @@ const MIN_ABANDONED: Duration = Duration::from_secs(2);
 /// A failed probe adds this to a copy's score, and a good one subtracts 1. The score therefore grows if more than a fifth
 /// of the probes fail (a CUSUM test), and the probes end when it is 0.
 const FAILURE_SCORE: u32 = 4;
+/// The score at which probes that get errors confirm a fault.
 const FAILING_SCORE: u32 = 20;
+/// Bounds the number of good probes that a recovered copy needs.
 const MAX_SCORE: u32 = 30;
 /// The score after a server error, so that one lucky probe does not clear the copy.
 const SUSPECT_SCORE: u32 = 5;
@@ -49,7 +53,7 @@ const CLEARED_TIME: Duration = Duration::from_secs(2);
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
 const FAILING_PROBE_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a copy that has failed several clients gets no requests, as with `base_ejection_time` in Envoy.
+/// How long a copy that has failed several clients is tried last, like `base_ejection_time` in Envoy.
 const EJECTION_TIME: Duration = Duration::from_secs(30);
 /// How long a success proves that a copy serves.
 const PROOF_TIME: Duration = Duration::from_secs(3);
@@ -75,27 +79,32 @@ pub struct Probe {
     pub path: String,
     pub time_limit: Duration,
     /// Whether the page had never answered, so that the time limit was a guess.
-    is_guess: bool,
+    is_limit_guessed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
-    /// The status was below 500.
+    /// The copy answered after this time, with a status below 500 or with 501 (Not Implemented).
     Answered(Duration),
     Failed(CopyState, String),
     /// The copy gets no requests anyway.
     NotReady,
 }
 
+/// The health of the copies of one route, as this ingress sees it.
 #[derive(Debug)]
 pub struct RouteHealth {
     pages: Pages,
     slowest: Slowest,
+    /// The URLs that have recently been answered with a status below 400.
     working_urls: Recent,
     working_endpoints: Recent,
     broken_urls: BrokenUrls,
+    /// The number of visitors' requests that any copy has answered with a status below 500.
     answers: u32,
+    /// How often a visitor's request was slow, abandoned or failed. One request can count several times.
     suspicions: u32,
+    /// When a probe last confirmed a fault of any copy.
     last_fault: Option<BootTime>,
     copies: BTreeMap<AllocId, CopyHealth>,
 }
@@ -104,22 +113,30 @@ pub struct RouteHealth {
 struct CopyHealth {
     /// The fault that the servers have recorded.
     listed: Option<CopyFault>,
+    /// The copy is a suspect while this is above 0. See [`FAILURE_SCORE`].
     score: u32,
+    /// Whether a series of probes is running.
     is_probed: bool,
+    /// Whether a request for the popular page has raised suspicion, so that the probes should request that
+    /// page.
     prefers_popular: bool,
+    /// Whether a visitor's request was slow or has failed since the copy last answered a visitor.
     has_failed_last_visit: bool,
+    /// When the last series of probes ended.
     cleared_at: Option<BootTime>,
-    /// When the running probe is late.
+    /// The time at which the running probe becomes late.
     late_at: Option<BootTime>,
     probes: Tally,
     /// The fault that the probes have confirmed.
     fault: Option<(CopyState, String)>,
     visitors: Visitors,
     stalls: Stalls,
+    /// When the copy last answered a visitor or a probe.
     answered_at: Option<BootTime>,
 }
 
 impl CopyHealth {
+    /// Returns whether the running probe is overdue, and the copy answers no other request either.
     fn is_late(&self, now: BootTime) -> bool {
         self.late_at.is_some_and(|at| at <= now) && self.is_silent(now)
     }
@@ -128,16 +145,17 @@ impl CopyHealth {
         self.answered_at.is_none_or(|at| now.since(at) >= LATE_AFTER)
     }
 
-    fn watch_stall(&mut self, now: BootTime) {
+    fn record_stall_if_hanging(&mut self, now: BootTime) {
         let is_unreachable = matches!(self.fault, Some((CopyState::Unreachable, _)));
         if self.is_late(now) || (is_unreachable && self.is_silent(now)) {
             self.stalls.record(now);
         }
     }
 
-    /// Records an answer, and returns whether its latency is typical of its page.
+    /// Records an answer. Returns whether its latency is *typical*, which means that no fault or stall has
+    /// affected it. Other latencies would inflate the time limits.
     fn record_answer(&mut self, latency: Duration, now: BootTime) -> bool {
-        self.watch_stall(now);
+        self.record_stall_if_hanging(now);
         self.stalls.end();
         self.answered_at = Some(now);
         self.fault.is_none() && !self.stalls.explains(latency, now)
@@ -156,6 +174,8 @@ impl CopyHealth {
         }
     }
 
+    /// Returns the most serious finding about the copy, or `None` if there is nothing to report to the
+    /// leader.
     fn verdict(&self, route: &str, now: BootTime) -> Option<Verdict> {
         let failed_percent = self.probes.percent().max(self.visitors.failed_percent);
         if self.stalls.is_fault(now) {
@@ -177,6 +197,7 @@ impl CopyHealth {
             return Some(Verdict { failed_percent, ..CopyState::Suspected.into() });
         }
 
+        // A working copy is reported only to clear a fault that the servers have recorded.
         let is_proven = self.answered_at.is_some_and(|at| now.since(at) < PROOF_TIME);
         (is_proven && self.listed == Some(CopyFault::Requests)).then(|| CopyState::Serving.into())
     }
@@ -199,7 +220,8 @@ impl RouteHealth {
         }
     }
 
-    /// Follows the catalog. Call it when that changes, and about once a second.
+    /// Tracks the eligible copies of the catalog, and suspects those that need probes even without visitors.
+    /// Call it when the catalog changes, and about once a second.
     pub fn set_copies(&mut self, listed: &BTreeMap<AllocId, CopyEntry>, now: BootTime) {
         self.copies.retain(|id, _| listed.get(id).is_some_and(|entry| entry.is_eligible));
         let follows_fault = self.last_fault.is_some_and(|at| now.since(at) < FAULT_MEMORY);
@@ -238,10 +260,11 @@ impl RouteHealth {
             None => {
                 self.suspect(visit);
                 if latency >= SUSPECT_AFTER {
-                    self.copies_of(visit).for_each(|copy| copy.stalls.lose_visitor());
+                    self.copies_of(visit).for_each(|copy| copy.stalls.record_lost_visitor());
                 }
 
-                // A long poll ends in the same way.
+                // Clients also abandon long polls. The request is therefore a failure only if its endpoint
+                // has worked, and it has waited much longer than the route's slowest answer.
                 let is_overdue =
                     self.slowest.limit().is_some_and(|limit| latency >= limit.max(MIN_ABANDONED));
                 if !is_overdue || !self.working_endpoints.contains(visit.endpoint()) {
@@ -255,9 +278,12 @@ impl RouteHealth {
         has_failed
     }
 
+    /// Adds a request to the sample by which [`Visitors`] judges its copy. Skips the failures that
+    /// [`BrokenUrls`] attributes to the URL.
     fn add_to_sample(&mut self, visit: Visit<'_>, has_failed: bool, now: BootTime) {
         let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id)) else { return };
-        // The failures of a confirmed fault would outlast it in the sample.
+        // During a confirmed fault, failures are not sampled. They would count against the copy after its
+        // recovery.
         if copy.fault.is_some() {
             return;
         }
@@ -268,25 +294,27 @@ impl RouteHealth {
             if !has_url_worked() && !self.broken_urls.record(visit, has_endpoint_worked, now) {
                 return;
             }
-            copy.visitors.has_lost_endpoint |= has_endpoint_worked;
+            copy.visitors.has_regression |= has_endpoint_worked;
         }
 
-        // Neither a probe nor another client can confirm that a route's only client has lost a URL.
+        // The failures of a single client are normally left out. They must count if it is the route's only
+        // client and probes cannot repeat the request, because nothing else could confirm the fault.
         let is_trusted = !visit.is_page && self.pages.clients.is_only(visit.client) && has_url_worked();
         copy.visitors.record(visit, has_failed, is_trusted, now);
     }
 
+    /// Records a response with a status below 500, and learns from it which URLs work and how long they take.
     fn record_answer(&mut self, visit: Visit<'_>, status: u16, latency: Duration, now: BootTime) {
         let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id)) else { return };
         let is_typical = copy.record_answer(latency, now);
         copy.has_failed_last_visit = false;
 
         self.answers = self.answers.saturating_add(1);
-        // Finds out, before any fault, whether the route's own path works. It may still be warming up, so this is
-        // repeated whenever the number of answers has doubled.
+        // Request a probe while the copy works, to learn whether the page answers probes at all. The
+        // application may still be warming up, so this is retried after 10, 20, 40 and so on answers.
         let has_doubled =
             self.answers.is_multiple_of(ENOUGH_ANSWERS) && (self.answers / ENOUGH_ANSWERS).is_power_of_two();
-        if has_doubled && !self.pages.choose(false).answers_probes {
+        if has_doubled && !self.pages.choose(false).has_answered_probe {
             copy.suspect(LOWEST_SCORE);
         }
         if is_typical {
@@ -305,12 +333,13 @@ impl RouteHealth {
         if status < 400 {
             self.pages.vote(visit.url, visit.client);
         }
-        if let Some(page) = self.pages.get_mut(visit.url).filter(|page| is_typical || !page.has_worked()) {
+        if let Some(page) = self.pages.get_mut(visit.url).filter(|page| is_typical || !page.has_answered()) {
             page.slowest.record(latency, now);
         }
     }
 
-    /// Records that a request has waited for [`SUSPECT_AFTER`].
+    /// Suspects the copy of a request that is slow or abandoned, or all copies if none has accepted the
+    /// request.
     pub fn suspect(&mut self, visit: Visit<'_>) {
         self.raise_suspicion(visit, LOWEST_SCORE);
     }
@@ -344,8 +373,8 @@ impl RouteHealth {
     pub fn take_suspects(&mut self, now: BootTime) -> Vec<AllocId> {
         let mut suspects = Vec::new();
         for (id, copy) in &mut self.copies {
-            let has_rested = copy.cleared_at.is_none_or(|at| now.since(at) >= CLEARED_TIME);
-            if copy.score > 0 && !copy.is_probed && has_rested {
+            let is_pause_over = copy.cleared_at.is_none_or(|at| now.since(at) >= CLEARED_TIME);
+            if copy.score > 0 && !copy.is_probed && is_pause_over {
                 copy.is_probed = true;
                 suspects.push(*id);
             }
@@ -356,13 +385,15 @@ impl RouteHealth {
     /// Returns whether a failed probe is a fault of the copy, and not of the page.
     fn is_significant(&self, copy: &CopyHealth, probe: &Probe) -> bool {
         let page = self.pages.choose(copy.prefers_popular);
-        if !page.has_worked() {
-            // The page may be broken by design. It says something only if nothing else works either.
+        if !page.has_answered() {
+            // The page may always be broken. Its failure counts only if the route has hardly answered any
+            // visitor, and most requests have raised suspicion.
             return self.answers < ENOUGH_ANSWERS && self.suspicions > 2 * (self.answers + 1);
         }
 
-        let was_too_short = probe.is_guess && page.slowest.limit() > Some(probe.time_limit);
-        !was_too_short && (page.answers_probes || copy.has_failed_last_visit)
+        // An answer during the probe may have shown that the page needs more time than the guessed limit.
+        let was_too_short = probe.is_limit_guessed && page.slowest.limit() > Some(probe.time_limit);
+        !was_too_short && (page.has_answered_probe || copy.has_failed_last_visit)
     }
 
     /// Begins a probe, unless the copy is no longer a suspect. `timeout` is that of the route.
@@ -371,13 +402,15 @@ impl RouteHealth {
         let page = self.pages.choose(copy.prefers_popular);
         let limit = page.slowest.limit();
 
-        let may_be_significant = page.has_worked() || self.answers < ENOUGH_ANSWERS;
+        let may_be_significant = page.has_answered() || self.answers < ENOUGH_ANSWERS;
         copy.late_at = may_be_significant.then(|| now.plus(limit.unwrap_or_default().max(LATE_AFTER)));
-        // An unknown page may be a long poll, but the alert must come before a minute has passed.
+        // A page that has never answered may be a long poll, so it gets most of the route's timeout. The full
+        // timeout would delay the alert too long.
         let time_limit = limit.map_or(timeout / 3 * 2, |limit| limit.max(MIN_TIME_LIMIT).min(timeout));
-        Some(Probe { path: page.path.clone(), time_limit, is_guess: limit.is_none() })
+        Some(Probe { path: page.path.clone(), time_limit, is_limit_guessed: limit.is_none() })
     }
 
+    /// Updates the copy's score with the result of a probe, which may confirm a fault or clear the copy.
     /// Returns the pause before the next probe.
     pub fn record_probe(
         &mut self,
@@ -388,15 +421,15 @@ impl RouteHealth {
     ) -> Duration {
         let is_significant = self.copies.get(&id).is_some_and(|copy| self.is_significant(copy, probe));
         let Some(copy) = self.copies.get_mut(&id) else { return Duration::ZERO };
-        copy.watch_stall(now);
+        copy.record_stall_if_hanging(now);
         copy.late_at = None;
 
         match result {
             ProbeResult::Answered(latency) => {
                 let is_typical = copy.record_answer(latency, now) && !copy.stalls.is_fault(now);
                 if let Some(page) = self.pages.get_mut(&probe.path) {
-                    page.answers_probes = true;
-                    if is_typical || !page.has_worked() {
+                    page.has_answered_probe = true;
+                    if is_typical || !page.has_answered() {
                         page.slowest.record(latency, now);
                     }
                 }
@@ -405,6 +438,8 @@ impl RouteHealth {
             }
             ProbeResult::Failed(state, message) if is_significant || state == CopyState::Unreachable => {
                 copy.probes.record(true);
+                // Errors must add up to `FAILING_SCORE`. A copy that does not answer or is unreachable has a
+                // fault at once.
                 let is_error = state == CopyState::Errors;
                 copy.score = if is_error {
                     MAX_SCORE.min(copy.score + FAILURE_SCORE)
@@ -418,6 +453,7 @@ impl RouteHealth {
                     return FAILING_PROBE_PAUSE;
                 }
             }
+            // The failure may be due to the page, so further probes would prove nothing.
             ProbeResult::Failed(..) => copy.score = 0,
             ProbeResult::NotReady => *copy = CopyHealth { listed: copy.listed, ..CopyHealth::default() },
         }
@@ -428,7 +464,8 @@ impl RouteHealth {
         PROBE_PAUSE
     }
 
-    /// Returns whether a request that its client gives up now was failed by the route.
+    /// Returns whether the copy has a fault that probes have confirmed, or a late probe. Also true for
+    /// `None`, which stands for a request that no copy has accepted.
     #[must_use]
     pub fn is_unresponsive(&self, copy: Option<AllocId>, now: BootTime) -> bool {
         copy.is_none_or(|id| {
@@ -452,7 +489,7 @@ impl RouteHealth {
     /// Returns the verdicts for the leader. Call it about once a second. `route` is the name of the route.
     pub fn evaluate(&mut self, route: &str, now: BootTime) -> Vec<(AllocId, Verdict)> {
         for copy in self.copies.values_mut() {
-            copy.watch_stall(now);
+            copy.record_stall_if_hanging(now);
             copy.visitors.evaluate(now);
         }
         self.copies.iter().filter_map(|(id, copy)| Some((*id, copy.verdict(route, now)?))).collect()

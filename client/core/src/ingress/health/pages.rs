@@ -5,16 +5,18 @@ use std::time::Duration;
 
 use proto::time::BootTime;
 
-/// A page with this many answers is no one-time link, and a route with this many is known to work.
+/// The number of answers after which a route is known to work. A page needs a lead of this many votes before
+/// it is probed, which rules out one-time links.
 pub(super) const ENOUGH_ANSWERS: u32 = 10;
 /// One visitor can have an IPv4 and an IPv6 address.
 pub(super) const ADDRESSES_OF_A_VISITOR: usize = 2;
-/// Lets another page become the most popular one.
+/// Caps the lead of the popular page, so that another page can replace it when the traffic changes.
 const MAX_LEAD: u32 = 1000;
 const MAX_PATH_BYTES: usize = 200;
 const LATENCY_MEMORY: Duration = Duration::from_secs(600);
 
-/// Counts distinct clients, up to the number that is more than one visitor.
+/// The first distinct client addresses. It holds one more than a single visitor can have, which is enough to
+/// show that there are several visitors.
 #[derive(Debug, Default)]
 pub(super) struct Clients(Vec<IpAddr>);
 
@@ -30,7 +32,8 @@ impl Clients {
     }
 }
 
-/// The latency of the slowest recent success. `None` if there has never been one.
+/// The latency of the slowest answer, and when it came. After [`LATENCY_MEMORY`], any answer replaces it.
+/// `None` until the first answer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Slowest(Option<(Duration, BootTime)>);
 
@@ -47,17 +50,23 @@ impl Slowest {
     }
 }
 
+/// A path that probes can request.
 #[derive(Debug, Default)]
 pub(super) struct Page {
     pub(super) path: String,
     pub(super) slowest: Slowest,
-    /// Until a probe has worked, the page may need a header or a cookie that only visitors send.
-    pub(super) answers_probes: bool,
+    /// Whether a probe of this page has succeeded. Until then, a failed probe may only mean that the page
+    /// needs a header or a cookie that visitors send.
+    pub(super) has_answered_probe: bool,
+    /// The clients that have voted for the page since it became the popular one. Empty for the route's own
+    /// path.
     voters: Clients,
 }
 
 impl Page {
-    pub(super) fn has_worked(&self) -> bool {
+    /// Returns whether the page has answered any request without a server error, whether from a visitor or a
+    /// probe.
+    pub(super) fn has_answered(&self) -> bool {
         self.slowest.0.is_some()
     }
 }
@@ -66,8 +75,9 @@ impl Page {
 pub(super) struct Pages {
     /// The route's own path.
     root: Page,
-    /// The other page with the most answers, by the majority vote algorithm of Boyer and Moore.
+    /// An estimate of the most requested other page, by the majority vote algorithm of Boyer and Moore.
     popular: Page,
+    /// The votes for `popular` minus those for other pages. At 0, a vote for another page replaces `popular`.
     lead: u32,
     /// The clients that the route has served.
     pub(super) clients: Clients,
@@ -83,7 +93,7 @@ impl Pages {
         }
     }
 
-    /// Counts a visitor's successful GET.
+    /// Counts a visitor's successful GET as a vote for its path.
     pub(super) fn vote(&mut self, path: &str, client: IpAddr) {
         if path == self.root.path || path.len() > MAX_PATH_BYTES {
             return;
@@ -104,7 +114,8 @@ impl Pages {
         [&mut self.root, &mut self.popular].into_iter().find(|page| page.path == path)
     }
 
-    /// A page that only one of several visitors uses is that visitor's choice.
+    /// Returns whether the popular page may be probed. It needs a clear lead, and votes from all clients of
+    /// the route or from at least three. Otherwise, one visitor could choose the page for everybody.
     fn has_popular(&self) -> bool {
         self.lead >= ENOUGH_ANSWERS && self.popular.voters.0.len() == self.clients.0.len()
     }
@@ -113,8 +124,10 @@ impl Pages {
         self.has_popular() && self.popular.path == path
     }
 
+    /// Returns the page to probe. That is the route's own path, unless there is a popular page and either the
+    /// caller prefers it or the own path has never answered.
     pub(super) fn choose(&self, prefers_popular: bool) -> &Page {
-        let is_wanted = prefers_popular || !self.root.has_worked();
+        let is_wanted = prefers_popular || !self.root.has_answered();
         if is_wanted && self.has_popular() { &self.popular } else { &self.root }
     }
 }

@@ -13,21 +13,23 @@ pub(super) struct Stalls {
     /// Whether a visitor has given up since the copy's last answer.
     has_lost_visitor: bool,
     is_ongoing: bool,
+    /// Whether the latest stall began within [`MEMORY`] of the previous one.
     is_repeated: bool,
-    /// The last time in a stall.
+    /// When the copy was last seen stalling.
     last_at: Option<BootTime>,
-    /// The last time in a stall that has lost a visitor.
+    /// Like `last_at`, but only for stalls during which a visitor gave up.
     harmful_at: Option<BootTime>,
 }
 
 impl Stalls {
-    pub(super) fn lose_visitor(&mut self) {
+    pub(super) fn record_lost_visitor(&mut self) {
         self.has_lost_visitor = true;
     }
 
     /// Records that the copy is late now.
     pub(super) fn record(&mut self, now: BootTime) {
-        // An ejected copy has no visitors to lose.
+        // Once the stalls are a fault, the copy is ejected and may get no visitors. Every further stall then
+        // counts.
         if !self.has_lost_visitor && !self.is_fault(now) {
             return;
         }
@@ -42,7 +44,7 @@ impl Stalls {
         self.last_at = Some(now);
     }
 
-    /// Records an answer.
+    /// Ends the current stall, because the copy has answered.
     pub(super) fn end(&mut self) {
         self.is_ongoing = false;
         self.has_lost_visitor = false;

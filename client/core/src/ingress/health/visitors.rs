@@ -11,8 +11,10 @@ use super::pages::ADDRESSES_OF_A_VISITOR;
 use super::requests::Recent;
 
 const MAX_CLIENTS: usize = 256;
+/// A sample is *bad* if it has at least this many failures, and their share is at least [`FAILING_PERCENT`].
 const MIN_FAILURES: u32 = 5;
 const FAILING_PERCENT: u8 = 25;
+/// A sample is *good* if its share of failures is below this, and it has at least [`MIN_REQUESTS`].
 const RECOVERED_PERCENT: u8 = 10;
 const MIN_REQUESTS: u32 = 10;
 /// A shorter sample would take one burst of errors for a fault.
@@ -48,22 +50,26 @@ impl Tally {
     }
 }
 
+/// Counts the requests to one copy in *samples*. A sample begins with a failure, or with any request after a
+/// bad sample. It ends when it is clearly good or bad, too old or too large.
 #[derive(Debug, Default)]
 pub(super) struct Visitors {
+    /// The time of the first recorded request, which starts the [`PROBATION`].
     first_at: Option<BootTime>,
     /// Whether the sample has a failure of an endpoint that has worked on any copy.
-    pub(super) has_lost_endpoint: bool,
+    pub(super) has_regression: bool,
     /// The start of the sample. A copy without failures has none.
     since: Option<BootTime>,
     clients: BTreeMap<IpAddr, Tally>,
-    /// The requests that are never left out.
+    /// The requests of a route's only client that no probe can repeat. Unlike those in `clients`, they always
+    /// count.
     trusted: Tally,
     failed_endpoints: Recent,
     /// Whether an endpoint that had failed has worked in this sample.
-    has_retried: bool,
-    /// The last sample with a result, if it was a bad one, and its end.
+    has_endpoint_recovered: bool,
+    /// The counts and the end time of the last bad sample. `None` once the copy has recovered.
     pub(super) failure: Option<(Tally, BootTime)>,
-    /// The share of failures in the last sample.
+    /// The share of failures at the last evaluation, or 0 if there were too few to count.
     pub(super) failed_percent: u8,
 }
 
@@ -80,7 +86,7 @@ impl Visitors {
         if has_failed {
             self.failed_endpoints.add(visit.endpoint());
         } else {
-            self.has_retried |= self.failed_endpoints.contains(visit.endpoint());
+            self.has_endpoint_recovered |= self.failed_endpoints.contains(visit.endpoint());
         }
 
         if is_trusted {
@@ -92,12 +98,13 @@ impl Visitors {
 
     /// Returns whether the current sample would be a bad one if it ended now.
     fn looks_bad(&self) -> bool {
-        let sum = self.sum();
+        let sum = self.sum_without_worst_clients();
         sum.failed >= MIN_FAILURES && sum.percent() >= FAILING_PERCENT
     }
 
-    /// Leaves out the clients with the most failures.
-    fn sum(&self) -> Tally {
+    /// Adds up the sample without the two clients that have the most failures, because they may be a single
+    /// visitor.
+    fn sum_without_worst_clients(&self) -> Tally {
         let mut tallies: Vec<Tally> = self.clients.values().copied().collect();
         tallies.sort_by_key(|tally| std::cmp::Reverse(tally.failed));
         let ignored = tallies.iter().take(ADDRESSES_OF_A_VISITOR).filter(|tally| tally.failed > 0).count();
@@ -105,23 +112,24 @@ impl Visitors {
         tallies[ignored..].iter().fold(self.trusted, Tally::plus)
     }
 
-    /// Returns the share of failures of a new copy whose sample is still too small. With little traffic, its deployment
-    /// would otherwise end first.
+    /// Returns the share of failures of a new copy whose sample is still too small, so that a deployment with
+    /// little traffic waits for the result. Returns 0 unless an endpoint that has worked before fails, and
+    /// several clients or several trusted requests have failures.
     fn early_percent(&self, now: BootTime) -> u8 {
         let is_new = self.first_at.is_some_and(|at| now.since(at) < PROBATION);
         let failing_clients = self.clients.values().filter(|tally| tally.failed > 0).count();
         let is_credible = failing_clients > 1 || self.trusted.failed > 1;
-        if !is_new || !self.has_lost_endpoint || !is_credible {
+        if !is_new || !self.has_regression || !is_credible {
             return 0;
         }
 
         self.clients.values().fold(self.trusted, Tally::plus).percent()
     }
 
-    /// Ends the sample if it has a result.
+    /// Updates `failed_percent` and `failure`, and ends the sample if it is good, bad, too old or too large.
     pub(super) fn evaluate(&mut self, now: BootTime) {
         let age = self.since.map_or(Duration::ZERO, |since| now.since(since));
-        let sum = self.sum();
+        let sum = self.sum_without_worst_clients();
         self.failed_percent =
             if sum.failed >= MIN_FAILURES { sum.percent() } else { self.early_percent(now) };
         if age < MIN_AGE {
@@ -130,8 +138,10 @@ impl Visitors {
 
         let is_clean = sum.failed == 0 && self.clients.values().all(|tally| tally.failed == 0);
         let looks_good = sum.total >= MIN_REQUESTS && sum.percent() < RECOVERED_PERCENT;
-        // Other endpoints say little about those that have failed, but those may never be requested again.
-        let is_relevant = self.has_retried || self.failure.is_none_or(|(_, at)| now.since(at) >= MAX_AGE);
+        // A recovery needs a success of an endpoint that had failed. That requirement ends after `MAX_AGE`,
+        // because the endpoint may never be requested again.
+        let is_relevant =
+            self.has_endpoint_recovered || self.failure.is_none_or(|(_, at)| now.since(at) >= MAX_AGE);
 
         if self.looks_bad() {
             self.failure = Some((sum, now));
@@ -145,7 +155,7 @@ impl Visitors {
         self.since = None;
         self.clients.clear();
         self.trusted = Tally::default();
-        self.has_retried = false;
-        self.has_lost_endpoint = false;
+        self.has_endpoint_recovered = false;
+        self.has_regression = false;
     }
 }

@@ -118,7 +118,8 @@ impl<'a> Call<'a> {
         self.namespace() == self.caller.job.namespace
     }
 
-    /// Returns an error message if the name is the bare name of another group.
+    /// Returns an error message if the template has passed the name of another group instead of a service
+    /// name.
     fn mistaken_group(self) -> Option<String> {
         let name = &self.query.name;
         let (key, entry) = self.groups().find(|(key, entry)| {
