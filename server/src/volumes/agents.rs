@@ -29,6 +29,8 @@ pub struct Agents {
 /// A request that an agent is working on. Dropping it cancels the work.
 pub struct Running {
     node_name: String,
+    /// The number of volumes in the request.
+    volumes: usize,
     pub(super) input: InputSender,
     output: mpsc::Receiver<v1::ExecOutput>,
 }
@@ -73,14 +75,7 @@ impl Agents {
         volumes: &[Volume],
         operation: Operation,
     ) -> Result<T, Error> {
-        let mut running = self.start(node, volumes, operation).await?;
-        let reply = running.next().await?;
-
-        // A caller would skip its checks for the volumes without an entry.
-        if reply.as_ref().and_then(Reply::entries).is_some_and(|entries| entries != volumes.len()) {
-            return Err(running.bad_reply("it does not have one entry for each volume"));
-        }
-        running.expect(reply)
+        self.start(node, volumes, operation).await?.reply().await
     }
 
     /// Runs an operation until its first reply, which is discarded, or until it ends.
@@ -90,8 +85,9 @@ impl Agents {
 
     pub(super) async fn open(&self, node: NodeId, request: v1::OpenExec) -> Result<Running, Error> {
         let request = v1::OpenExec { requester: Some(self.requester.clone()), ..request };
+        let volumes = request.volumes.as_ref().map_or(0, |request| request.volumes.len());
         let ExecChannels { input, output } = self.leader.open_exec(node, request).await?;
-        Ok(Running { node_name: self.name(node), input: InputSender(input), output })
+        Ok(Running { node_name: self.name(node), volumes, input: InputSender(input), output })
     }
 
     /// Calls `find` now and whenever the state changes, until it returns a value.
@@ -148,10 +144,11 @@ impl Running {
     /// Returns the next reply, which must have this type. Cancel safe.
     pub(super) async fn reply<T: FromReply>(&mut self) -> Result<T, Error> {
         let reply = self.next().await?;
-        self.expect(reply)
-    }
 
-    fn expect<T: FromReply>(&self, reply: Option<Reply>) -> Result<T, Error> {
+        // A caller would skip its checks for the volumes without an entry.
+        if reply.as_ref().and_then(Reply::entries).is_some_and(|entries| entries != self.volumes) {
+            return Err(self.bad_reply("it does not have one entry for each volume"));
+        }
         reply.and_then(T::from_reply).ok_or_else(|| self.bad_reply("it is missing or has another type"))
     }
 
