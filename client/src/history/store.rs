@@ -22,13 +22,13 @@ pub struct Store {
     tiers: [TierStore; 2],
     /// The latest sample.
     latest: UsagePeriod,
-    /// The error of the latest write.
-    error: Option<String>,
 }
 
 #[derive(Debug)]
 struct TierStore {
     files: Files,
+    /// The error of the latest write.
+    error: Option<String>,
     /// The period that still receives samples. It is written when a sample of another period arrives.
     unfinished: UsagePeriod,
 }
@@ -45,20 +45,23 @@ impl Store {
     #[must_use]
     pub fn new(dir: PathBuf) -> Self {
         let files = |tier: Tier| Files { dir: dir.join(format!("{}s", tier.step)), tier };
-        let tiers =
-            [FINE, COARSE].map(|tier| TierStore { files: files(tier), unfinished: UsagePeriod::default() });
-        Self { tiers, latest: UsagePeriod::default(), error: None }
+        let tiers = [FINE, COARSE].map(|tier| TierStore {
+            files: files(tier),
+            error: None,
+            unfinished: UsagePeriod::default(),
+        });
+        Self { tiers, latest: UsagePeriod::default() }
     }
 
     /// Adds a sample to each tier. If the sample belongs to another period than the tier's unfinished one,
-    /// that period is written first, and is lost if the write fails. Returns the error of the most recent
+    /// that period is written first, and is lost if the write fails. Returns the error of a tier's latest
     /// write, which may have happened in an earlier call.
     pub fn add(&mut self, sample: UsagePeriod) -> Option<String> {
-        for TierStore { files, unfinished } in &mut self.tiers {
+        for TierStore { files, error, unfinished } in &mut self.tiers {
             let start = sample.start - sample.start % files.tier.step;
             if unfinished.start != start && !unfinished.subjects.is_empty() {
                 let finished = std::mem::take(unfinished);
-                self.error = files.append(&finished).err().map(|error| error.to_string());
+                *error = files.append(&finished).err().map(|error| error.to_string());
             }
 
             unfinished.start = start;
@@ -68,7 +71,7 @@ impl Store {
         }
 
         self.latest = sample;
-        self.error.clone()
+        self.tiers.iter().find_map(|tier| tier.error.clone())
     }
 
     /// Writes the unfinished periods.
