@@ -98,6 +98,9 @@ impl Takeover<'_> {
         // After an error, a submission may still be in flight.
         let maybe_submitted = outcome.is_err();
         let rollback = self.roll_back(is_resumed, maybe_submitted, progress).await;
+        if let (Err(_), Err(cause)) = (&rollback, &outcome) {
+            progress.toned(Tone::Warn, format!("the takeover failed: {cause}"));
+        }
         let has_restored = rollback.map_err(|error| self.rollback_failed(error))?;
 
         let text = if has_restored {
