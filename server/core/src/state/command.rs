@@ -384,12 +384,19 @@ pub struct Gc {
 
 /// A change of a node's liveness after its lease started or expired. It is stored without field names, so that the
 /// loss of 10,000 nodes fits in one command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LivenessChange {
     pub node: NodeId,
     /// The session that the lease belongs to.
     pub generation: Generation,
     pub liveness: Liveness,
+}
+
+impl<'de> Deserialize<'de> for LivenessChange {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (node, generation, liveness) = Deserialize::deserialize(deserializer)?;
+        Ok(Self { node, generation, liveness })
+    }
 }
 
 impl Serialize for LivenessChange {

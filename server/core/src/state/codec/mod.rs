@@ -34,13 +34,10 @@ pub enum RecordError {
 
 impl From<DecodeError> for RecordError {
     fn from(error: DecodeError) -> Self {
-        match error {
-            DecodeError::InvalidMarkerRead(error) | DecodeError::InvalidDataRead(error) => match error.kind()
-            {
-                io::ErrorKind::UnexpectedEof => Self::Truncated,
-                _ => Self::Io(error),
-            },
-            error => Self::Decode(error),
+        match error.into_io() {
+            Ok(error) if error.kind() == io::ErrorKind::UnexpectedEof => Self::Truncated,
+            Ok(error) => Self::Io(error),
+            Err(invalid) => Self::Decode(invalid),
         }
     }
 }

@@ -6,15 +6,57 @@
 //!
 //! Decoding checks only the types. Its time and memory are proportional to the size of the input.
 
+mod decoder;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
 use std::io::{self, Read, Write};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Bounds the recursion while unknown fields are skipped. A job in a snapshot needs about fifteen levels.
-const MAX_DEPTH: usize = 32;
+use self::decoder::Decoder;
+use self::tokens::Source;
 
-pub type DecodeError = rmp_serde::decode::Error;
+/// The input is unreadable, truncated or not of the expected type.
+// The box keeps the result of each decoded field small.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct DecodeError(Box<Cause>);
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error(transparent)]
+    Io(io::Error),
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl DecodeError {
+    /// Returns the error of the reader. Its kind is `UnexpectedEof` for truncated input.
+    ///
+    /// # Errors
+    /// Returns `self` if the input is invalid instead.
+    pub fn into_io(self) -> Result<io::Error, Self> {
+        match *self.0 {
+            Cause::Io(error) => Ok(error),
+            Cause::Invalid(_) => Err(self),
+        }
+    }
+}
+
+impl From<io::Error> for DecodeError {
+    fn from(error: io::Error) -> Self {
+        Self(Box::new(Cause::Io(error)))
+    }
+}
+
+impl serde::de::Error for DecodeError {
+    fn custom<T: std::fmt::Display>(message: T) -> Self {
+        Self(Box::new(Cause::Invalid(message.to_string())))
+    }
+}
 
 /// Encodes a value.
 ///
@@ -30,9 +72,7 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 /// # Errors
 /// If the bytes are truncated, nested too deeply or not a `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
-    decoder.set_max_depth(MAX_DEPTH);
-    T::deserialize(&mut decoder)
+    T::deserialize(&mut Decoder::new(Source::Slice(bytes)))
 }
 
 /// Encodes a value in many small writes.
@@ -47,10 +87,8 @@ pub fn write(mut to: impl Write, value: &impl Serialize) -> io::Result<()> {
 ///
 /// # Errors
 /// Like [`decode`], or if the reader fails.
-pub fn read<T: DeserializeOwned>(from: impl Read) -> Result<T, DecodeError> {
-    let mut decoder = rmp_serde::Deserializer::new(from);
-    decoder.set_max_depth(MAX_DEPTH);
-    T::deserialize(&mut decoder)
+pub fn read<T: DeserializeOwned>(mut from: impl Read) -> Result<T, DecodeError> {
+    T::deserialize(&mut Decoder::new(Source::Reader(&mut from, Vec::new())))
 }
 
 /// For `#[serde(default, skip_serializing_if = "is_default")]`.
