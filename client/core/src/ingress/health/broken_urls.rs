@@ -9,7 +9,7 @@ use std::time::Duration;
 use proto::time::BootTime;
 
 use super::Visit;
-use super::requests::{Key, Recent};
+use super::requests::{Endpoint, Key, Recent};
 
 /// The failures of broken URLs count once they affect more clients than this, or more than [`MAX_ENDPOINTS`].
 const MAX_CLIENTS: usize = 10;
@@ -27,19 +27,27 @@ pub(super) struct BrokenUrls {
 impl BrokenUrls {
     /// Records the failure of a URL that is not known to have worked. Returns whether it counts against the
     /// copy.
-    pub(super) fn record(&mut self, visit: Visit<'_>, has_endpoint_worked: bool, now: BootTime) -> bool {
+    /// `serves_others` means that the route has served more clients than one visitor can be.
+    pub(super) fn record(
+        &mut self,
+        visit: Visit<'_>,
+        endpoint: Endpoint,
+        serves_others: bool,
+        now: BootTime,
+    ) -> bool {
         let is_repeated = self.urls.contains(visit.exact());
         self.urls.add(visit.exact());
 
         // If `/item/7` has worked, `/item/8` is expected to work too, so its first failure counts. Further
         // failures of `/item/8` may only mean that this one item is broken.
-        if has_endpoint_worked && (!is_repeated || !visit.has_parameters()) {
+        if endpoint.has_worked && (!is_repeated || !visit.has_parameters()) {
             return true;
         }
 
         let has_many_clients = self.clients.add(visit.client, MAX_CLIENTS, now);
-        let has_many_endpoints = self.endpoints.add(visit.endpoint(), MAX_ENDPOINTS, now);
-        has_many_clients || has_many_endpoints
+        let has_many_endpoints = self.endpoints.add(endpoint.key, MAX_ENDPOINTS, now);
+        // One broken handler can have any number of URLs, so their number matters only if hardly anything works.
+        has_many_clients || (has_many_endpoints && !serves_others)
     }
 }
 

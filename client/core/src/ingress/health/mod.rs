@@ -22,7 +22,7 @@ use proto::time::BootTime;
 
 use self::broken_urls::BrokenUrls;
 use self::pages::{ENOUGH_ANSWERS, Pages, Slowest};
-use self::requests::Recent;
+use self::requests::{Endpoint, Endpoints, Recent};
 use self::stalls::Stalls;
 use self::visitors::{Tally, Visitors};
 
@@ -98,7 +98,7 @@ pub struct RouteHealth {
     slowest: Slowest,
     /// The URLs that have recently been answered with a status below 400.
     working_urls: Recent,
-    working_endpoints: Recent,
+    endpoints: Endpoints,
     broken_urls: BrokenUrls,
     /// The number of visitors' requests that any copy has answered with a status below 500.
     answers: u32,
@@ -211,7 +211,7 @@ impl RouteHealth {
             pages: Pages::new(root),
             slowest: Slowest::default(),
             working_urls: Recent::default(),
-            working_endpoints: Recent::default(),
+            endpoints: Endpoints::default(),
             broken_urls: BrokenUrls::default(),
             answers: 0,
             suspicions: 0,
@@ -248,6 +248,7 @@ impl RouteHealth {
         latency: Duration,
         now: BootTime,
     ) -> bool {
+        let endpoint = self.endpoints.record(visit, status.is_some_and(|status| status < 400));
         let has_failed = match status {
             Some(status) if status < 500 => {
                 self.record_answer(visit, status, latency, now);
@@ -267,20 +268,20 @@ impl RouteHealth {
                 // has worked, and it has waited much longer than the route's slowest answer.
                 let is_overdue =
                     self.slowest.limit().is_some_and(|limit| latency >= limit.max(MIN_ABANDONED));
-                if !is_overdue || !self.working_endpoints.contains(visit.endpoint()) {
+                if !is_overdue || !endpoint.has_worked {
                     return false;
                 }
                 true
             }
         };
 
-        self.add_to_sample(visit, has_failed, now);
+        self.add_to_sample(visit, endpoint, has_failed, now);
         has_failed
     }
 
     /// Adds a request to the sample by which [`Visitors`] judges its copy. Skips the failures that
     /// [`BrokenUrls`] attributes to the URL.
-    fn add_to_sample(&mut self, visit: Visit<'_>, has_failed: bool, now: BootTime) {
+    fn add_to_sample(&mut self, visit: Visit<'_>, endpoint: Endpoint, has_failed: bool, now: BootTime) {
         let Some(copy) = visit.copy.and_then(|id| self.copies.get_mut(&id)) else { return };
         // During a confirmed fault, failures are not sampled. They would count against the copy after its
         // recovery.
@@ -288,19 +289,20 @@ impl RouteHealth {
             return;
         }
 
-        let has_url_worked = || self.working_urls.contains(visit.exact());
-        if has_failed {
-            let has_endpoint_worked = self.working_endpoints.contains(visit.endpoint());
-            if !has_url_worked() && !self.broken_urls.record(visit, has_endpoint_worked, now) {
-                return;
-            }
-            copy.visitors.has_regression |= has_endpoint_worked;
+        let clients = &self.pages.clients;
+        if has_failed
+            && !self.working_urls.contains(visit.exact())
+            && !self.broken_urls.record(visit, endpoint, clients.are_several(), now)
+        {
+            return;
         }
 
-        // The failures of a single client are normally left out. They must count if it is the route's only
-        // client and probes cannot repeat the request, because nothing else could confirm the fault.
-        let is_trusted = !visit.is_page && self.pages.clients.is_only(visit.client) && has_url_worked();
-        copy.visitors.record(visit, has_failed, is_trusted, now);
+        // Two clients normally prove nothing. They must suffice if the route has no others and probes cannot
+        // repeat the request, because nothing else could confirm the fault.
+        let can_probe = visit.is_page && self.pages.can_probe(visit.url);
+        let route_clients =
+            if endpoint.has_worked && !can_probe { clients.few_including(visit.client) } else { None };
+        copy.visitors.record(visit.client, endpoint, has_failed, route_clients, now);
     }
 
     /// Records a response with a status below 500, and learns from it which URLs work and how long they take.
@@ -323,7 +325,6 @@ impl RouteHealth {
 
         if status < 400 {
             self.working_urls.add(visit.exact());
-            self.working_endpoints.add(visit.endpoint());
             self.pages.clients.add(visit.client);
         }
         if !visit.is_page {

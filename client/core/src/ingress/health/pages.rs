@@ -27,8 +27,13 @@ impl Clients {
         }
     }
 
-    pub(super) fn is_only(&self, client: IpAddr) -> bool {
-        self.0 == [client]
+    pub(super) fn are_several(&self) -> bool {
+        self.0.len() > ADDRESSES_OF_A_VISITOR
+    }
+
+    /// Returns the number of clients, if they are only one or two and `client` is among them.
+    pub(super) fn few_including(&self, client: IpAddr) -> Option<usize> {
+        (!self.are_several() && self.0.contains(&client)).then_some(self.0.len())
     }
 }
 
@@ -122,6 +127,10 @@ impl Pages {
 
     pub(super) fn is_popular(&self, path: &str) -> bool {
         self.has_popular() && self.popular.path == path
+    }
+
+    pub(super) fn can_probe(&self, path: &str) -> bool {
+        self.root.path == path || self.is_popular(path)
     }
 
     /// Returns the page to probe. That is the route's own path, unless there is a popular page and either the

@@ -290,10 +290,58 @@ fn endpoint_that_hangs_is_a_fault_although_no_url_repeats() {
 #[test]
 fn first_failures_of_a_new_copy_hold_its_deployment_for_a_minute() {
     let mut site = Site::new(None);
-    request_items(&mut site, 2, 2, "GET", Some(200));
+    request_items(&mut site, 3, 3, "GET", Some(200));
     assert_eq!(request_items(&mut site, 2, 1, "GET", Some(500)), None);
 
     let suspected = Verdict { failed_percent: 100, ..CopyState::Suspected.into() };
     assert_eq!(request_items(&mut site, 2, 2, "GET", Some(500)), Some(suspected));
     assert_eq!(request_items(&mut site, 60, 2, "GET", Some(500)), None);
+}
+
+#[test]
+fn two_clients_suffice_if_the_route_has_no_others_and_both_fail() {
+    for clients in [["/pay?x", "/ship?x"], ["/pay", "/ship"]] {
+        let mut site = Site::new(None);
+        site.run(5, &clients, WORKS);
+
+        let one_fails: App = |path, _| Some(if path.starts_with("/pay") { 500 } else { 200 });
+        assert_eq!(site.run(60, &clients, one_fails).into_iter().flatten().next(), None);
+
+        let both_fail: App = |path, _| Some(if path == "/" { 404 } else { 500 });
+        assert_eq!(site.run(12, &clients, both_fail).pop(), Some(Some(CopyState::Errors)));
+        assert_eq!(site.run(20, &clients, WORKS).pop(), Some(None));
+    }
+}
+
+/// For a minute, four clients request URLs that consist of `prefix` and a new word. Returns the last state.
+fn request_words(site: &mut Site, prefix: &str, app: App) -> Option<CopyState> {
+    let mut state = None;
+    for _ in 0..60 {
+        for client in 0..4 {
+            let digits = (site.requests + client).to_string();
+            let word: String = digits.bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
+            let url = format!("{prefix}{word}");
+
+            let status = app(&url, 0);
+            let client = [10, 0, 1, client as u8].into();
+            let visit = Visit { client, method: "GET", url: &url, is_page: true, copy: Some(COPY) };
+            site.health.record(visit, status, if status.is_some() { FAST } else { MIN_ABANDONED }, site.now);
+        }
+        state = site.run(1, &[], WORKS).pop().flatten();
+    }
+    state
+}
+
+#[test]
+fn pages_with_words_as_ids_are_one_endpoint() {
+    let mut site = Site::new(None);
+    request_words(&mut site, "/post/", WORKS);
+
+    let polls: App = |path, _| (path == "/").then_some(200);
+    assert_eq!(site.run(60, &["/post/feed"; 4], polls).into_iter().flatten().next(), None);
+    assert_eq!(request_words(&mut site, "/poll/", polls), None);
+    assert_eq!(request_words(&mut site, "/bug", |_, _| Some(500)), None, "that handler has never worked");
+
+    assert_eq!(request_words(&mut site, "/post/", |_, _| None), Some(CopyState::Errors));
+    assert_eq!(request_words(&mut site, "/post/", WORKS), None);
 }

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use proto::time::BootTime;
 
-use super::Visit;
 use super::pages::ADDRESSES_OF_A_VISITOR;
-use super::requests::Recent;
+use super::requests::{Endpoint, Recent};
 
 const MAX_CLIENTS: usize = 256;
 /// A sample is *bad* if it has at least this many failures, and their share is at least [`FAILING_PERCENT`].
@@ -57,13 +56,15 @@ pub(super) struct Visitors {
     /// The time of the first recorded request, which starts the [`PROBATION`].
     first_at: Option<BootTime>,
     /// Whether the sample has a failure of an endpoint that has worked on any copy.
-    pub(super) has_regression: bool,
+    has_regression: bool,
     /// The start of the sample. A copy without failures has none.
     since: Option<BootTime>,
     clients: BTreeMap<IpAddr, Tally>,
-    /// The requests of a route's only client that no probe can repeat. Unlike those in `clients`, they always
-    /// count.
-    trusted: Tally,
+    /// The requests that no probe can repeat, if the route has only one or two clients. Their failures count if each
+    /// of those clients has some.
+    only_clients: BTreeMap<IpAddr, Tally>,
+    /// The number of those clients, which may not all be in the sample.
+    route_clients: usize,
     failed_endpoints: Recent,
     /// Whether an endpoint that had failed has worked in this sample.
     has_endpoint_recovered: bool,
@@ -74,7 +75,15 @@ pub(super) struct Visitors {
 }
 
 impl Visitors {
-    pub(super) fn record(&mut self, visit: Visit<'_>, has_failed: bool, is_trusted: bool, now: BootTime) {
+    /// `route_clients` is present if the request belongs in `only_clients`.
+    pub(super) fn record(
+        &mut self,
+        client: IpAddr,
+        endpoint: Endpoint,
+        has_failed: bool,
+        route_clients: Option<usize>,
+        now: BootTime,
+    ) {
         self.first_at.get_or_insert(now);
         if has_failed || self.failure.is_some() {
             self.since.get_or_insert(now);
@@ -84,15 +93,17 @@ impl Visitors {
         }
 
         if has_failed {
-            self.failed_endpoints.add(visit.endpoint());
+            self.failed_endpoints.add(endpoint.key);
+            self.has_regression |= endpoint.has_worked;
         } else {
-            self.has_endpoint_recovered |= self.failed_endpoints.contains(visit.endpoint());
+            self.has_endpoint_recovered |= self.failed_endpoints.contains(endpoint.key);
         }
 
-        if is_trusted {
-            self.trusted.record(has_failed);
-        } else if self.clients.len() < MAX_CLIENTS || self.clients.contains_key(&visit.client) {
-            self.clients.entry(visit.client).or_default().record(has_failed);
+        if let Some(count) = route_clients {
+            self.route_clients = count;
+            self.only_clients.entry(client).or_default().record(has_failed);
+        } else if self.clients.len() < MAX_CLIENTS || self.clients.contains_key(&client) {
+            self.clients.entry(client).or_default().record(has_failed);
         }
     }
 
@@ -109,21 +120,28 @@ impl Visitors {
         tallies.sort_by_key(|tally| std::cmp::Reverse(tally.failed));
         let ignored = tallies.iter().take(ADDRESSES_OF_A_VISITOR).filter(|tally| tally.failed > 0).count();
 
-        tallies[ignored..].iter().fold(self.trusted, Tally::plus)
+        tallies[ignored..].iter().fold(self.sum_of_only_clients(), Tally::plus)
+    }
+
+    /// Adds up `only_clients`. A client that is alone with its failures is left out.
+    fn sum_of_only_clients(&self) -> Tally {
+        let tallies = self.only_clients.values();
+        let do_all_fail = tallies.clone().filter(|tally| tally.failed > 0).count() >= self.route_clients;
+        tallies.filter(|tally| do_all_fail || tally.failed == 0).fold(Tally::default(), Tally::plus)
     }
 
     /// Returns the share of failures of a new copy whose sample is still too small, so that a deployment with
     /// little traffic waits for the result. Returns 0 unless an endpoint that has worked before fails, and
-    /// several clients or several trusted requests have failures.
+    /// several clients, or several requests of the route's only clients, have failures.
     fn early_percent(&self, now: BootTime) -> u8 {
         let is_new = self.first_at.is_some_and(|at| now.since(at) < PROBATION);
         let failing_clients = self.clients.values().filter(|tally| tally.failed > 0).count();
-        let is_credible = failing_clients > 1 || self.trusted.failed > 1;
+        let is_credible = failing_clients > 1 || self.sum_of_only_clients().failed > 1;
         if !is_new || !self.has_regression || !is_credible {
             return 0;
         }
 
-        self.clients.values().fold(self.trusted, Tally::plus).percent()
+        self.clients.values().fold(self.sum_of_only_clients(), Tally::plus).percent()
     }
 
     /// Updates `failed_percent` and `failure`, and ends the sample if it is good, bad, too old or too large.
@@ -136,7 +154,7 @@ impl Visitors {
             return;
         }
 
-        let is_clean = sum.failed == 0 && self.clients.values().all(|tally| tally.failed == 0);
+        let is_clean = self.clients.values().chain(self.only_clients.values()).all(|tally| tally.failed == 0);
         let looks_good = sum.total >= MIN_REQUESTS && sum.percent() < RECOVERED_PERCENT;
         // A recovery needs a success of an endpoint that had failed. That requirement ends after `MAX_AGE`,
         // because the endpoint may never be requested again.
@@ -154,7 +172,7 @@ impl Visitors {
 
         self.since = None;
         self.clients.clear();
-        self.trusted = Tally::default();
+        self.only_clients.clear();
         self.has_endpoint_recovered = false;
         self.has_regression = false;
     }
