@@ -122,14 +122,16 @@ pub fn of_task(pid: u32) -> Vec<SocketAddr> {
 }
 
 /// Returns whether a task has exactly one client, and has read all its data. A server that handles one connection at a
-/// time is then busy, and keeps nobody waiting. Blocks like [`of_task`].
+/// time is then busy, and keeps nobody waiting. Blocks while it reads the socket tables.
 #[must_use]
 pub fn serves_only_client(pid: u32, port: u16) -> bool {
     let Ok(main) = Process::new(pid as i32) else { return false };
+    let sockets: Vec<TcpNetEntry> = [main.tcp(), main.tcp6()].into_iter().flatten().flatten().collect();
 
-    // A container listens on another number than the published one.
-    let mut ports: Vec<u16> = of_task(pid).iter().map(SocketAddr::port).collect();
-    if ports.is_empty() || ports.contains(&port) {
+    // A container may listen on another number than the published one. Its namespace has only its own ports.
+    let listeners = sockets.iter().filter(|socket| socket.state == TcpState::Listen);
+    let mut ports: Vec<u16> = listeners.map(|socket| socket.local_address.port()).collect();
+    if ports.contains(&port) {
         ports = vec![port];
     }
 
@@ -139,9 +141,10 @@ pub fn serves_only_client(pid: u32, port: u16) -> bool {
         TcpState::CloseWait => socket.rx_queue > 1,
         _ => false,
     };
-    let sockets = [main.tcp(), main.tcp6()].into_iter().flatten().flatten();
-    let clients: Vec<TcpNetEntry> =
-        sockets.filter(|socket| ports.contains(&socket.local_address.port()) && is_client(socket)).collect();
+    let clients: Vec<TcpNetEntry> = sockets
+        .into_iter()
+        .filter(|socket| ports.contains(&socket.local_address.port()) && is_client(socket))
+        .collect();
 
     // A connection gets its inode when it is accepted.
     matches!(&clients[..], [only] if only.inode != 0 && only.rx_queue == 0)

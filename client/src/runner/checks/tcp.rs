@@ -26,9 +26,18 @@ pub(super) fn tolerated_silence(check: &Check) -> Duration {
     MAX_SILENCE.saturating_sub(check.interval.saturating_mul(check.failures.saturating_sub(1)))
 }
 
-/// The ports on which a task has greeted or closed a connection, each with the start of its current silence.
+/// How a task has reacted to the checks of each port.
 #[derive(Default)]
-pub(super) struct Reactions(Mutex<BTreeMap<u16, Option<Instant>>>);
+pub(super) struct Reactions(Mutex<BTreeMap<u16, PortHistory>>);
+
+#[derive(Clone, Copy, Default)]
+struct PortHistory {
+    /// Whether the task has ever greeted or closed a connection.
+    has_reacted: bool,
+    /// Whether the latest check found the task occupied with its only client.
+    is_busy: bool,
+    silent_since: Option<Instant>,
+}
 
 impl Reactions {
     pub(super) async fn check(
@@ -38,6 +47,13 @@ impl Reactions {
         limit: Duration,
         tolerated: Duration,
     ) -> CheckOutcome {
+        let before = self.0.lock().get(&port).copied().unwrap_or_default();
+        let is_busy = async || spawn_blocking(move || serves_only_client(pid, port)).await.unwrap_or(false);
+        // Further connections would fill the backlog of a busy task.
+        if before.is_busy && is_busy().await {
+            return CheckOutcome::Passed;
+        }
+
         let started = Instant::now();
         let mut stream = match timeout(limit, TcpStream::connect((host.as_str(), port))).await {
             Ok(Ok(stream)) => stream,
@@ -45,21 +61,17 @@ impl Reactions {
             Err(_) => return timed_out(limit),
         };
 
-        let has_ever_reacted = self.0.lock().contains_key(&port);
-        let wait = if has_ever_reacted { limit } else { FIRST_WAIT };
-        let has_reacted = stream.shutdown().await.is_err() || timeout(wait, stream.read_u8()).await.is_ok();
+        let wait = if before.has_reacted { limit } else { FIRST_WAIT };
+        let reacts = stream.shutdown().await.is_err() || timeout(wait, stream.read_u8()).await.is_ok();
 
-        let mut is_busy = false;
-        if has_ever_reacted && !has_reacted {
-            is_busy = spawn_blocking(move || serves_only_client(pid, port)).await.unwrap_or(false);
-        }
+        let is_busy = !reacts && is_busy().await;
+        let is_silent = before.has_reacted && !reacts && !is_busy;
+        let silent_since = is_silent.then(|| before.silent_since.unwrap_or(started));
+        self.0
+            .lock()
+            .insert(port, PortHistory { has_reacted: before.has_reacted || reacts, is_busy, silent_since });
 
-        let mut ports = self.0.lock();
-        if has_reacted || is_busy {
-            ports.insert(port, None);
-        } else if let Some(silence) = ports.get_mut(&port)
-            && silence.get_or_insert(started).elapsed() >= tolerated
-        {
+        if silent_since.is_some_and(|since| since.elapsed() >= tolerated) {
             let time = show_duration(tolerated.max(limit));
             return CheckOutcome::Failed(format!(
                 "timed out after {time}: the task no longer handles its connections"
@@ -89,7 +101,7 @@ mod tests {
         };
 
         let (frozen, passive) = (Reactions::default(), Reactions::default());
-        while frozen.0.lock().is_empty() {
+        while !frozen.0.lock().values().any(|port| port.has_reacted) {
             tokio::join!(check(&frozen), async { drop(listener.accept().await) });
         }
         assert_eq!(
@@ -106,9 +118,14 @@ mod tests {
 
     #[tokio::test]
     async fn server_that_is_busy_with_one_client_fails_only_if_somebody_waits() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        const BACKLOG: u32 = 5;
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let listener = socket.listen(BACKLOG).unwrap();
         let address = listener.local_addr().unwrap();
-        let reactions = Reactions(Mutex::new([(address.port(), None)].into()));
+
+        let history = PortHistory { has_reacted: true, ..PortHistory::default() };
+        let reactions = Reactions(Mutex::new([(address.port(), history)].into()));
         let passes = async || {
             let address = ("127.0.0.1".into(), address.port());
             let limit = Duration::from_millis(500);
@@ -117,7 +134,9 @@ mod tests {
 
         let mut client = TcpStream::connect(address).await.unwrap();
         let (mut accepted, _) = listener.accept().await.unwrap();
-        assert!(passes().await);
+        for _ in 0..2 * BACKLOG {
+            assert!(passes().await);
+        }
 
         client.write_u8(1).await.unwrap();
         assert!(!passes().await, "the request is unread");
