@@ -16,8 +16,10 @@ use rustix::io::Errno;
 
 /// The directory in a volume's root into which an import unpacks.
 pub const STAGING: &str = ".minijob-import";
-/// These names in a volume's root are not part of its data.
-pub const IGNORED: [&str; 2] = ["lost+found", STAGING];
+/// `mkfs` creates this directory in the root of a file system.
+pub const LOST_AND_FOUND: &str = "lost+found";
+/// A volume that has only these names in its root counts as empty.
+pub const IGNORED: [&str; 2] = [LOST_AND_FOUND, STAGING];
 
 /// Tasks can neither see nor change the first namespace. An agent without root, and NFS, have only the second.
 const PREFIXES: [&str; 2] = ["trusted.minijob.", "user.minijob."];
@@ -124,6 +126,16 @@ pub fn mark(path: &Path, mut flag: Option<DataFlag>) -> io::Result<DataState> {
         dir.sync_all()?;
     }
     Ok(marked)
+}
+
+/// Removes the mark and the flag of a directory, so that no task starts on it until a user accepts it.
+///
+/// # Errors
+/// Any I/O error.
+pub fn unmark(path: &Path) -> io::Result<()> {
+    let dir = open(path)?;
+    replace(&dir, None)?;
+    dir.sync_all()
 }
 
 /// Gives the directory `to` the mark and the flag of `from`, or removes them. The caller syncs the directory.

@@ -64,6 +64,12 @@ pub enum DataFault {
     Superseded,
 }
 
+/// Returns the name of the node condition that reports the loss of a volume's data under a running task.
+#[must_use]
+pub fn data_loss_condition(volume: &str) -> String {
+    format!("volume data of {volume}")
+}
+
 impl DataId {
     const TMPFS: Option<u64> = Some(0x0102_1994);
 

@@ -1,7 +1,9 @@
 //! Finds the directory of a Docker volume, and creates the volume that receives its copy.
 
 use std::collections::BTreeMap;
+use std::fs::DirBuilder;
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -101,7 +103,7 @@ impl VolumeData {
                 "its driver or its options keep the data elsewhere; if all nodes can mount it, mark it `shared`",
             ));
         }
-        if exists && !path.is_dir() {
+        if exists && !path.is_dir() && !is_deleted(&path) {
             let path = path.display();
             return Err(failed(format!(
                 "the agent cannot access {path}; it must run as root on Docker's host"
@@ -123,7 +125,12 @@ impl VolumeData {
         };
         let own = request(name, volume.docker.labels.clone().into_iter().chain(labels.own.clone()).collect());
         let driver_opts = Some(volume.docker.options.clone().into_iter().collect());
-        client.create_volume(VolumeCreateRequest { driver_opts, ..own }).await.map_err(failed)?;
+        let created =
+            client.create_volume(VolumeCreateRequest { driver_opts, ..own }).await.map_err(failed)?;
+        if is_deleted(Path::new(&created.mountpoint)) {
+            DirBuilder::new().recursive(true).mode(0o755).create(&created.mountpoint)?;
+        }
+
         for alias in &labels.aliases {
             let created = client
                 .create_volume(request(alias, [(VOLUME_ALIAS_LABEL.to_owned(), name.to_owned())].into()));
@@ -135,6 +142,15 @@ impl VolumeData {
         }
         Ok(())
     }
+}
+
+/// Returns whether the directory `volumes/NAME/_data` is gone, although Docker still lists the volume. An agent that
+/// cannot see Docker's data at all does not find the database beside the volumes either.
+#[must_use]
+pub fn is_deleted(directory: &Path) -> bool {
+    let sees_volumes =
+        directory.ancestors().nth(2).is_some_and(|volumes| volumes.join("metadata.db").exists());
+    sees_volumes && directory.try_exists().is_ok_and(|exists| !exists)
 }
 
 fn is_elsewhere(settings: &DockerVolumeOptions) -> bool {

@@ -143,7 +143,7 @@ pub(super) struct Alloc {
     pub(super) is_reattaching: bool,
     /// Whether [`Message::Kill`] has arrived. The servers repeat it in each session.
     pub(super) is_superseded: bool,
-    pub(super) data_watches: super::data::DataWatches,
+    pub(super) volumes_in_use: super::data::VolumesInUse,
     /// Cancels the preparation of a held allocation when dropped.
     pub(super) preparation: Option<DropGuard>,
     pub(super) leftovers: Option<Leftovers>,
@@ -197,7 +197,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         guard: BTreeMap::new(),
         is_reattaching: true,
         is_superseded: false,
-        data_watches: Arc::default(),
+        volumes_in_use: Arc::default(),
         preparation: None,
         leftovers: None,
         is_measuring: false,

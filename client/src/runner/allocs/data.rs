@@ -1,5 +1,6 @@
 //! Records the identity of the data on which an allocation runs, and ends an allocation whose data is superseded.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use proto::model::{DataFlag, DataIds, JobType, Volume, VolumeSource};
 
 use super::alloc::{Alloc, Message};
 use super::view::View;
-use crate::node::data_watch::DataWatch;
 use crate::node::problems::Problem;
 use crate::runner::tasks::data::{self, Marked, Marking};
 use crate::runner::tasks::perform::{self, attempt_id};
@@ -23,8 +23,8 @@ const LAST_MARK_WAIT: Duration = Duration::from_secs(30);
 const FIRST_MARK_DELAY: Duration = Duration::from_secs(1);
 const MAX_MARK_DELAY: Duration = Duration::from_secs(64);
 
-/// The watches of the latest marking, which may finish in the background.
-pub(super) type DataWatches = Arc<Mutex<Vec<DataWatch>>>;
+/// The latest marking of each volume while tasks run, by its name. A marking may finish in the background.
+pub(super) type VolumesInUse = Arc<Mutex<BTreeMap<String, Marked>>>;
 
 impl Alloc {
     /// Marks the volumes of running tasks, and schedules the next time.
@@ -54,12 +54,12 @@ impl Alloc {
     /// Marks the volumes after a task has started, while it runs, and after its exit.
     pub(super) async fn mark_data(&mut self, is_start: bool) {
         self.note_kept_volumes();
+        let markings = self.markings(is_start);
         if !self.has_running_task() {
-            // A restore may empty the volumes from now on.
-            self.data_watches = DataWatches::default();
+            // This ends the watches, because a restore may empty the volumes from now on.
+            self.volumes_in_use = VolumesInUse::default();
         }
 
-        let markings = self.markings(is_start);
         // Without servers, no command could accept replaced data.
         if markings.is_empty() || self.spec.uid.is_none() {
             return;
@@ -75,17 +75,18 @@ impl Alloc {
 
         let tasks = self.shared.tasks.clone();
         let spec = self.spec.clone();
-        let current_watches = self.data_watches.clone();
+        let in_use = self.has_running_task().then(|| self.volumes_in_use.clone());
         let conditions = tasks.conditions.of(self.record.id);
         let mut marked = Box::pin(async move {
             let mut ids = DataIds::new();
-            let mut watches = Vec::new();
             for marking in markings {
                 let name = marking.volume.source.name().to_owned();
                 match data::mark(&tasks, &spec, marking, conditions.clone()).await {
-                    Ok(Marked { id, watch }) => {
-                        watches.extend(watch);
-                        ids.extend(id.map(|id| (name, id)));
+                    Ok(marked) => {
+                        ids.extend(marked.id.map(|id| (name.clone(), id)));
+                        if let Some(in_use) = &in_use {
+                            in_use.lock().insert(name, marked);
+                        }
                     }
                     // Only the flag is outdated, and the next start verifies the volume.
                     Err(_) if spec.data.contains_key(&name) => {}
@@ -96,8 +97,6 @@ impl Alloc {
                     }
                 }
             }
-
-            *current_watches.lock() = watches;
             ids
         });
 
@@ -125,7 +124,10 @@ impl Alloc {
         for (volume, is_written) in declared.chain(kept) {
             if is_written || !self.spec.data.contains_key(volume.source.name()) {
                 let is_guarded = is_written && !is_start && keeps_files && !self.has_other_writer(&volume);
-                markings.push(Marking { volume, flag: is_guarded.then_some(DataFlag::Filled), is_in_use });
+                let flag = is_guarded.then_some(DataFlag::Filled);
+                let mounted =
+                    self.volumes_in_use.lock().get(volume.source.name()).and_then(|marked| marked.directory);
+                markings.push(Marking { volume, flag, is_in_use, mounted });
             }
         }
         markings

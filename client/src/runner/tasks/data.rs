@@ -1,14 +1,17 @@
 //! Verifies that the volumes of a task hold the data on which its slot has run before.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use client_core::spec::Spec;
-use proto::model::{DataContent, DataFlag, DataId, DataState, ExitReason, Volume, VolumeSource};
+use proto::model::{
+    DataContent, DataFlag, DataId, DataState, ExitReason, Volume, VolumeSource, data_loss_condition,
+};
 
 use super::perform::Context;
 use super::volumes::{VolumePolicy, permitted};
-use crate::drivers::docker::volume_data::Storage;
+use crate::drivers::docker::volume_data::{Storage, is_deleted};
 use crate::node::data_mark;
 use crate::node::data_watch::DataWatch;
 use crate::node::problems::{Conditions, Problem};
@@ -19,12 +22,34 @@ pub struct Marking {
     pub flag: Option<DataFlag>,
     /// Whether a task is running, and could still empty the volume.
     pub is_in_use: bool,
+    /// The directory that the previous marking has found under the running tasks.
+    pub mounted: Option<Directory>,
+}
+
+/// Distinguishes a marked directory from a copy with the same mark. The numbers are stable only while a task uses it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Directory {
+    mark: u64,
+    device: u64,
+    inode: u64,
+}
+
+impl Directory {
+    fn find(path: &Path, id: DataId) -> Option<Self> {
+        let meta = path.metadata().ok()?;
+        Some(Self { mark: id.mark?, device: meta.dev(), inode: meta.ino() })
+    }
+
+    fn is_copy_of(self, other: Self) -> bool {
+        self.mark == other.mark && self != other
+    }
 }
 
 /// The result of a [`Marking`].
 #[derive(Default)]
 pub struct Marked {
     pub id: Option<DataId>,
+    pub directory: Option<Directory>,
     /// Reports the loss of all files until it is dropped. A volume that its task may empty has none.
     pub watch: Option<DataWatch>,
 }
@@ -80,6 +105,7 @@ impl Location {
         let content = match (self.path(), &self.storage) {
             (Some(path), _) => return data_mark::examine(&path).map(Some),
             (None, Some(Storage::Missing)) => DataContent::Missing,
+            (None, Some(Storage::Directory(path))) if is_deleted(path) => DataContent::Missing,
             // The agent has no root, or runs in a container itself.
             (None, Some(Storage::Directory(_))) => DataContent::Files,
             (None, _) => return Ok(None),
@@ -125,7 +151,7 @@ pub async fn verify(context: &Context, spec: &Spec, task: &str) -> Result<(), Ex
     Ok(())
 }
 
-/// Marks a volume of an allocation. Data that has replaced the allocation's stays as it is. A loss under a running task
+/// Marks a volume of an allocation. Data that has replaced the allocation's gets no mark. A loss under a running task
 /// is raised in `conditions`, because no refused start reports it yet.
 ///
 /// # Errors
@@ -136,7 +162,7 @@ pub async fn mark(
     marking: Marking,
     conditions: Conditions,
 ) -> io::Result<Marked> {
-    let Marking { volume, mut flag, is_in_use } = marking;
+    let Marking { volume, mut flag, is_in_use, mounted } = marking;
     let name = volume.source.name().to_owned();
     let expected = spec.data.get(&name).copied();
     let watcher = context.data_watcher.clone();
@@ -144,18 +170,31 @@ pub async fn mark(
     let report_loss = move |how: &str| {
         let message =
             format!("volume {name} was {how} while its task ran; restore a backup unless that was intended");
-        conditions.raise("volume data", Problem::one_time(message));
+        conditions.raise(&data_loss_condition(&name), Problem::one_time(message));
     };
 
     let mark = move |location: &Location| {
         let Some(found) = location.examine()? else { return Ok(Marked::default()) };
 
-        let is_replaced = expected.is_some_and(|expected| !expected.matches(found.id));
-        if is_replaced && is_in_use {
-            report_loss("deleted or replaced");
+        let path = location.path();
+
+        let is_gone = found.content == DataContent::Missing
+            || expected.is_some_and(|expected| !expected.matches(found.id));
+        if is_gone {
+            if is_in_use && expected.is_some_and(|expected| expected.mark.is_some()) {
+                report_loss("deleted or replaced");
+            }
+            return Ok(Marked { directory: mounted, ..Marked::default() });
         }
-        if is_replaced || found.content == DataContent::Missing {
-            return Ok(Marked::default());
+
+        // The task goes on writing to the original, so a copy that has taken its place is outdated.
+        if let Some(path) = &path
+            && let Some(mounted) = mounted
+            && Directory::find(path, found.id).is_some_and(|now| now.is_copy_of(mounted))
+        {
+            report_loss("deleted or replaced");
+            data_mark::unmark(path)?;
+            return Ok(Marked { directory: Some(mounted), ..Marked::default() });
         }
 
         let had_files =
@@ -166,16 +205,18 @@ pub async fn mark(
 
         let mut watch = None;
         if flag.is_some() && is_in_use && found.has_data() {
-            let path = location.path();
             flag = path.as_ref().and_then(|path| data_mark::flag_in_use(path).ok()?);
-            if let Some(path) = path
+            if let Some(path) = &path
                 && flag.is_some()
             {
                 // Without a watch, the next marking still finds a volume that stays empty.
-                watch = watcher.watch(&path, move || report_loss("emptied")).ok();
+                watch = watcher.watch(path, move || report_loss("emptied")).ok();
             }
         }
-        Ok(Marked { id: location.mark(flag)?.map(|marked| marked.id), watch })
+
+        let id = location.mark(flag)?.map(|marked| marked.id);
+        let directory = path.zip(id).and_then(|(path, id)| Directory::find(&path, id));
+        Ok(Marked { id, directory, watch })
     };
     with_location(context, spec, &volume, mark).await
 }
