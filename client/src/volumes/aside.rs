@@ -94,6 +94,7 @@ impl Aside {
         let Some(dir) = self.old_copies.find(&self.name)? else { return Ok(()) };
         let root = open_volume()?;
         let volume = root.inode()?;
+        volume.remove_staging()?;
 
         if let Some(complete) = find(&dir, COMPLETE)? {
             volume.clear()?;

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use pki::tls::{Credentials, PeerTls};
-use proto::model::{Permission, Volume};
+use proto::model::{DataFlag, DataState, Permission, Volume};
 use proto::units::show_duration;
 use proto::volumes::{Input, Operation, Reply, Request};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
@@ -186,9 +186,7 @@ impl Work {
             Operation::Examine => {
                 self.reply_for_each(Reply::States, |volume| self.data_location(volume)?.examine())?
             }
-            Operation::Mark(flag) => {
-                self.reply_for_each(Reply::States, |volume| self.data_location(volume)?.mark(flag))?
-            }
+            Operation::Mark(flag) => self.reply_for_each(Reply::States, |volume| self.mark(volume, flag))?,
             Operation::Probe(number) => self.probe(number, input)?,
             Operation::FindProbe(number) => self.reply(Reply::ProbeFound(self.finds_probe(number)?))?,
             Operation::SetAside(ref tag) => {
@@ -218,6 +216,18 @@ impl Work {
     }
 
     /// Replaces the volume's data with a copy of the data that was set aside under `tag`.
+    fn mark(&self, volume: &Volume, flag: Option<DataFlag>) -> io::Result<Option<DataState>> {
+        let location = self.data_location(volume)?;
+        // A missing or inaccessible volume has nothing to remove.
+        if let Some(root) = location.path().and_then(|path| tree::Inode::open(&path).ok())
+            && let Err(error) = root.remove_staging()
+            && error.kind() != io::ErrorKind::PermissionDenied
+        {
+            return Err(error);
+        }
+        location.mark(flag)
+    }
+
     fn copy_back(&self, tag: &str) -> io::Result<()> {
         let volume = self.only_volume()?;
         let aside = self.aside(volume, tag)?;

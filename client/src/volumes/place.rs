@@ -237,13 +237,9 @@ impl Work {
     fn accesses_of_foreign_containers(&self) -> io::Result<Vec<WriteAccess>> {
         let mut accesses = Vec::new();
         if let Some(docker) = self.node.tasks.driver.containers().foreign_containers() {
-            let containers = self.wait_for_docker(async {
-                docker.possibly_running().await.map_err(|error| {
-                    io::Error::other(format!(
-                        "cannot find out whether a container uses the data: {}",
-                        error.message
-                    ))
-                })
+            let list = async { docker.possibly_running().await.map_err(io::Error::other) };
+            let containers = self.wait_for_docker(list).map_err(|error| {
+                io::Error::other(format!("cannot find out whether a container uses the data: {error}"))
             })?;
             for container in containers {
                 let writer = format!("container {}", container.name);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 pub(super) use writer::{Writer, set_attributes};
 
-use crate::node::data_mark::{self, IGNORED};
+use crate::node::data_mark::{self, LOST_AND_FOUND, STAGING};
 
 /// The maximum nesting of directories. It is limited because each level keeps a descriptor open.
 const MAX_DEPTH: usize = 256;
@@ -140,8 +140,23 @@ impl Inode {
     /// Returns the sorted names in the root directory of a volume, except for those that are not its data.
     pub(super) fn data_names(&self) -> io::Result<Vec<OsString>> {
         let mut names = self.names()?;
-        names.retain(|name| IGNORED.iter().all(|ignored| name != ignored));
+        names.retain(|name| name != STAGING && (name != LOST_AND_FOUND || self.has_content(name)));
         Ok(names)
+    }
+
+    /// Returns false for an empty or unreadable directory.
+    fn has_content(&self, name: &OsStr) -> bool {
+        let Ok(child) = self.child(name) else { return false };
+        child.metadata().is_ok_and(|meta| !meta.is_dir())
+            || child.names().is_ok_and(|names| !names.is_empty())
+    }
+
+    /// Deletes the staging directory of imports. No check covers what a restore job may have written there.
+    pub(super) fn remove_staging(&self) -> io::Result<()> {
+        if !self.metadata()?.is_dir() || self.find(STAGING.as_ref())?.is_none() {
+            return Ok(());
+        }
+        proto::fs::remove_tree(&self.path().join(STAGING))
     }
 
     /// Deletes the data in a volume's directory.
