@@ -197,10 +197,9 @@ impl Driver {
             Err(error) if error.kind == Kind::Refused => {
                 (self.transfer.writers.get(name).copied(), "the volume is unchanged")
             }
-            Err(_) => (
-                Some(Writer::Import),
-                "the volume may be incomplete, so the job cannot start until you repeat the import",
-            ),
+            Err(_) => {
+                (Some(Writer::Import), "repeat the import; the job does not start on an incomplete volume")
+            }
         };
         let recorded = self.step(Step::Imported(name.to_owned(), writer)).await;
         result.map_err(|error| error.hint(hint)).and(recorded)

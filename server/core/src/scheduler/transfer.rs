@@ -79,6 +79,9 @@ pub fn check_target(state: &State, record: &JobRecord, transfer: &Transfer) -> R
             let message = format!("{user} also uses {} on {}", source.name(), state.node_name(node));
             let hint = match node == transfer.from {
                 true => format!("a job that mounts the volume with `of: {}` follows it", key.name),
+                false if job.namespace != key.namespace => {
+                    "choose another node, or grant the path to only one namespace in `allow_paths`".to_owned()
+                }
                 false => "choose another node".to_owned(),
             };
             return Err(Error::refused(message).hint(hint));

@@ -112,3 +112,38 @@ fn long_restore_does_not_fail_a_deployment() {
     assert_eq!(settled_on(world), Some(1));
     assert!(world.state.jobs.get(&key()).unwrap().current().deployment.is_successful());
 }
+
+#[test]
+fn interrupted_import_can_be_canceled_if_a_mark_protects_the_data() {
+    for mark in [Some(7), None] {
+        let world = &mut running(db(1));
+        let ids = [("db_data".to_owned(), proto::model::DataId { mark, file_system: Some(1) })].into();
+        world.apply(Kind::AcceptData { key: key(), node: world.node(0), ids });
+        world.apply(Kind::StopJob { key: key(), purge: false });
+        assert_eq!(settled_on(world), None);
+
+        assert!(begin(world, Phase::Restoring, 0) && step(world, Step::Import("db_data".into())));
+        assert!(!step(world, Step::Fail(String::new())), "the agent is still writing");
+        change_leader(world);
+        assert_eq!(step(world, Step::Fail(String::new())), mark.is_some());
+    }
+}
+
+#[test]
+fn slot_cannot_be_bound_to_a_half_restored_copy() {
+    let world = &mut running(db(1));
+    world.apply(Kind::StopJob { key: key(), purge: false });
+    assert_eq!(settled_on(world), None);
+
+    let to = Some(world.node(1));
+    let request = RestoreRequest { id: 1, target: "db".into(), node: to, ..Default::default() };
+    let restore =
+        plan_restore(&world.state, world.state.jobs.get(&key()).unwrap(), &request, world.state.now).unwrap();
+    assert!(step(world, Step::Begin(restore)) && step(world, Step::Emptied(Vec::new())));
+    world.lose(world.node(1));
+    assert!(step(world, Step::Fail(String::new())));
+    world.register(1, Vec::new());
+
+    let outcome = world.apply(Kind::RebindVolume { key: key(), group: None, index: None, to }).outcome;
+    assert!(matches!(&outcome, Outcome::Rejected(why) if why.message.contains("incomplete")), "{outcome:?}");
+}

@@ -178,8 +178,9 @@ impl State {
         }
 
         let mut on_target = self.volumes.unbound.iter().filter(|((_, node), _)| Some(*node) == to);
-        let ((name, node), _) =
-            on_target.find(|(_, copy)| copy.job == *record.key && copy.reason == Unbound::Incomplete)?;
+        let ((name, node), _) = on_target.find(|(_, copy)| {
+            copy.job == *record.key && matches!(copy.reason, Unbound::Incomplete | Unbound::Uncertain)
+        })?;
 
         let node = self.node_name(*node);
         let hint = format!("omit `--no-copy`, or delete it with `minijob volume rm {name} --node {node}`");

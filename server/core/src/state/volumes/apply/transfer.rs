@@ -90,7 +90,7 @@ impl State {
             (Step::Fail(cause), Some(active)) if active.restore.is_some() => {
                 Ok(self.fail_restore(key, active, cause, changes))
             }
-            (Step::Fail(cause), Some(active)) => self.fail_transfer(active, &cause),
+            (Step::Fail(cause), Some(active)) => self.fail_transfer(record, active, &cause),
             _ => {
                 let busy = record.reject_if_transferring();
                 Err(busy.unwrap_or_else(|| Rejection::refused("the operation was interrupted")))
@@ -147,20 +147,37 @@ impl State {
     }
 
     /// Ends a move, an export, or an import outside of a restore.
-    fn fail_transfer(&self, transfer: Transfer, cause: &str) -> Result<Transfer, Rejection> {
+    fn fail_transfer(
+        &self,
+        record: &JobRecord,
+        transfer: Transfer,
+        cause: &str,
+    ) -> Result<Transfer, Rejection> {
         let from = self.node_name(transfer.from);
         let noun = match transfer.phase {
             Phase::Exporting => "export",
-            // If the node is down, even an incomplete import may end, so that the user can restore elsewhere.
-            // The job cannot start on half-replaced data, because the agent removes the mark first.
-            Phase::Restoring | Phase::Importing if !self.nodes.is_up(transfer.to) => "import",
-            Phase::Restoring | Phase::Importing => {
-                check_complete(&transfer)?;
-                "import"
-            }
+            Phase::Restoring | Phase::Importing => "import",
             _ => "move",
         };
-        let message = format!("the {noun} did not finish, and the job keeps its data on {from}: {cause}");
+
+        let mut result = format!("the job keeps its data on {from}");
+        if let Err(incomplete) = check_complete(&transfer) {
+            // The agent removes a volume's mark before it replaces any file, so the mark shows whether the data is intact.
+            let has_mark =
+                |name: &String| record.volumes.id(name, transfer.to).is_some_and(|id| id.mark.is_some());
+            let is_verifiable = transfer.phase == Phase::Restoring
+                && transfer
+                    .writers
+                    .iter()
+                    .all(|(name, writer)| !matches!(writer, Writer::Alloc(_)) && has_mark(name));
+            // If the node is down, the user must be able to restore elsewhere.
+            if !is_verifiable && self.nodes.is_up(transfer.to) {
+                return Err(incomplete);
+            }
+            result = format!("the job starts only if its data on {from} is unchanged");
+        }
+
+        let message = format!("the {noun} did not finish, and {result}: {cause}");
         Ok(Transfer { phase: Phase::Failed, message, ..transfer })
     }
 
