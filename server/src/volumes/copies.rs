@@ -7,8 +7,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::error::Error;
 use proto::ids::{JobKey, NodeId, random_u64};
-use proto::model::{DataContent, DataIds, DataState, Volume};
-use proto::volumes::{FromReply, Operation};
+use proto::model::{DataContent, DataIds, DataState, Volume, data_loss_condition};
+use proto::text::size;
+use proto::volumes::{FromReply, Inspection, Operation};
 use server_core::state::State;
 use server_core::state::volumes::UnboundVolume;
 
@@ -133,6 +134,35 @@ impl Agents {
 
         probe.close().await?;
         results.into_iter().collect()
+    }
+
+    /// Returns a reason to suspect that the volume on `live` has lost files that its copy on `old` still has. The identity
+    /// of a volume does not cover its content.
+    pub async fn sign_of_loss(&self, volume: &Volume, live: NodeId, old: NodeId) -> Option<String> {
+        let name = self.name(live);
+        let condition = data_loss_condition(volume.source.name());
+        if self.snapshot().nodes.get(&live).is_some_and(|node| node.condition(&condition).is_some()) {
+            return Some(format!("{name} has reported the loss of the current data"));
+        }
+
+        let inspect =
+            |node| self.ask_with_timeout::<Vec<Inspection>>(node, from_ref(volume), Operation::Inspect);
+        let (current, copy) = match tokio::try_join!(inspect(live), inspect(old)) {
+            Ok((mut current, mut copy)) => (current.pop()?, copy.pop()?),
+            Err(error) => return Some(format!("it cannot be compared with the current data: {error}")),
+        };
+
+        if !current.has_data {
+            return Some(format!("the current volume on {name} is empty"));
+        }
+        let has_shrunk = current.bytes <= copy.bytes / 2 && copy.bytes > 0;
+        has_shrunk.then(|| {
+            format!(
+                "it has {}, and the current volume on {name} only {}",
+                size(copy.bytes),
+                size(current.bytes)
+            )
+        })
     }
 
     fn shared_error(&self, node: NodeId, volumes: &[Volume], user: NodeId) -> Error {

@@ -13,11 +13,16 @@ fn expect_alert(cluster: &Cluster, fault: &str) {
     cluster.wait_output(&["alert", "list", "--json"], &texts);
 }
 
+/// Returns a job that adds a row to a Docker volume at each start.
+fn docker_db() -> String {
+    let script = "trap exit TERM; echo row >>/data/rows; sleep 999 & wait";
+    format!("name: db\nimage: {IMAGE}\nargs: [sh, -c, '{script}']\nvolumes: ['data:/data']")
+}
+
 #[test]
 fn pruned_docker_volume_is_not_replaced_with_an_empty_one() {
     let cluster = &start(1, |cluster| cluster.start_docker(&[0]));
-    let script = "trap exit TERM; echo row >>/data/rows; sleep 999 & wait";
-    let db = format!("name: db\nimage: {IMAGE}\nargs: [sh, -c, '{script}']\nvolumes: ['data:/data']");
+    let db = docker_db();
     cluster.deploy(&[&db]);
     assert_eq!(ok(cluster, "exec db -- ls -A /data"), "rows\n");
 
@@ -50,17 +55,17 @@ fn pruned_docker_volume_is_not_replaced_with_an_empty_one() {
 #[test]
 fn short_task_on_a_slow_disk_leaves_the_identity_of_its_data() {
     let cluster = &start(1, |cluster| {
-        cluster.on_disk(0, "truncate -s 16M image; mkfs.ext4 -q image; mkdir slow; mount -o loop image slow");
+        cluster.on_disk(0, "truncate -s 16M ../image; mkfs.ext4 -q ../image; mount -o loop ../image $PWD");
     });
-    cluster.on_disk(0, "mkdir -m 777 slow/data; touch slow/data/rows; fsfreeze -f slow");
+    cluster.on_disk(0, "mkdir -m 777 data; touch data/rows; mountpoint -q .; fsfreeze -f .");
 
     std::thread::scope(|scope| {
-        scope.spawn(|| cluster.on_disk(0, "sleep 8; fsfreeze -u slow"));
-        cluster.submit(&job("report", "true", "path: /srv/slow/data", "type: batch"));
+        scope.spawn(|| cluster.on_disk(0, "sleep 8; fsfreeze -u ."));
+        cluster.submit(&job("report", "true", "path: /srv/data", "type: batch"));
     });
     cluster.wait_output(&["status", "report"], &["complete"]);
 
-    cluster.on_disk(0, "rm -r slow/data; mkdir -m 777 slow/data");
+    cluster.on_disk(0, "rm -r data; mkdir -m 777 data");
     cluster.run(&["restart", "--detach", "report"]);
     cluster.wait_output(&["why", "report"], &["was emptied or replaced"]);
 }
@@ -68,8 +73,7 @@ fn short_task_on_a_slow_disk_leaves_the_identity_of_its_data() {
 #[test]
 fn hung_docker_fails_an_import_and_the_data_stays() {
     let cluster = &start(1, |cluster| cluster.start_docker(&[0]));
-    let script = "trap exit TERM; echo row >>/data/rows; sleep 999 & wait";
-    let db = format!("name: db\nimage: {IMAGE}\nargs: [sh, -c, '{script}']\nvolumes: ['data:/data']");
+    let db = docker_db();
     cluster.deploy(&[db, wiki()]);
     ok(cluster, "stop --wait db");
     ok(cluster, "stop --wait wiki");
@@ -154,6 +158,7 @@ fn loss_is_reported_although_the_task_goes_on_with_new_files() {
     let losses = [
         ("notes", "rm notes/db; touch notes/db", "was emptied"),
         ("pages", "mv pages old; mkdir pages; touch pages/db", "was deleted or replaced"),
+        ("posts", "cp -a posts copy; mv posts original; mv copy posts", "was deleted or replaced"),
     ];
 
     for (name, loss, report) in losses {
@@ -167,6 +172,55 @@ fn loss_is_reported_although_the_task_goes_on_with_new_files() {
             &[&format!("/srv/{name} {report} while its task ran")],
         );
     }
+
+    ok(cluster, "stop --wait posts");
+    refused(cluster, "start posts", "with other data");
+}
+
+#[test]
+fn deleted_directory_of_a_docker_volume_is_reported_and_can_be_accepted() {
+    let cluster = &start(1, |cluster| cluster.start_docker(&[0]));
+    cluster.deploy(&[docker_db()]);
+
+    let volume = cluster.hosts[0].docker().call("GET /volumes/db_data", &json!(null)).expect("it exists");
+    std::fs::remove_dir_all(volume["Mountpoint"].as_str().expect("a path")).expect("removable");
+    cluster.wait_output(&["alert", "list", "--json"], &["db_data was deleted or replaced"]);
+
+    ok(cluster, "stop --wait db");
+    refused(cluster, "start db", "no longer exists");
+    ok(cluster, "volume accept db");
+    assert_eq!(ok(cluster, "exec db -- cat /data/rows"), "row\n");
+}
+
+#[test]
+fn old_copy_is_not_deleted_unasked_after_the_live_data_has_lost_files() {
+    let cluster = &start(2, |_| {});
+    cluster.deploy(&[wiki()]);
+    cluster.on_disk(0, "head -c 100k /dev/urandom >wiki/pages");
+    ok(cluster, "volume move wiki n1");
+
+    for (loss, reason) in [("rm wiki/pages", "the current volume on n1 only"), ("rm wiki/log", "is empty")] {
+        cluster.on_disk(1, loss);
+        refused(cluster, "volume rm /srv/wiki --node n0", reason);
+    }
+}
+
+#[test]
+fn restore_hides_no_privileged_file_under_a_reserved_name() {
+    let cluster = &start(1, |_| {});
+    cluster.deploy(&[wiki()]);
+    ok(cluster, "stop --wait wiki");
+
+    ok(cluster, "volume restore wiki n0");
+    cluster.on_disk(
+        0,
+        "cd wiki; touch log; for dir in lost+found .minijob-import; do install -D -m 4755 log $dir/x; done",
+    );
+    refused(cluster, "volume restore wiki --finish", "lost+found/x: a set-user-ID");
+
+    cluster.on_disk(0, "rm wiki/lost+found/x");
+    ok(cluster, "volume restore wiki --finish");
+    assert_eq!(cluster.on_disk(0, "find wiki -name x"), "");
 }
 
 #[test]

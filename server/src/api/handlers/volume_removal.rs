@@ -110,8 +110,13 @@ async fn check_copy(agents: &Agents, node: NodeId, copy: &UnboundVolume) -> Resu
     }
 
     match agents.verify(&copy.job, live, volume).await {
-        Err(fault) if fault.kind == ErrorKind::Refused => Ok(Some(fault.message)),
-        verified => verified.map(|()| state.last_copy_risk(copy)),
+        Err(fault) if fault.kind == ErrorKind::Refused => return Ok(Some(fault.message)),
+        verified => verified?,
+    }
+
+    match state.last_copy_risk(copy) {
+        Some(risk) => Ok(Some(risk)),
+        None => Ok(agents.sign_of_loss(&copy.volume, live, node).await),
     }
 }
 
