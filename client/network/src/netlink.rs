@@ -47,7 +47,10 @@ pub(crate) fn receive(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<&[u8]>
 
 /// Encodes a netfilter request for IPv4.
 pub(crate) fn netfilter_message(kind: u16, flags: u16, resource: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
+    // `nfgenmsg` has the family, version 0 and a resource ID.
     let body = [&[NFPROTO_IPV4, 0], &resource.to_be_bytes(), attributes.concat().as_slice()].concat();
+
+    // `nlmsghdr` ends with a sequence number and a port ID, which may both be 0.
     let length = (HEADER_BYTES + body.len()) as u32;
     let flags = flags | NLM_F_REQUEST;
     [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], &body].concat()

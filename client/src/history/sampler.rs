@@ -108,6 +108,7 @@ impl Sampler {
             }
         }
 
+        // A sample counts toward the stored period in which it ends, so `start` is the time of this reading.
         Some(UsagePeriod { start: proto::time::now().0 / 1000, subjects })
     }
 

@@ -172,6 +172,7 @@ impl<'s> Sender<'s> {
         }
     }
 
+    /// Sends each change of the inputs to the process, until the connection fails or the process misses its pings.
     async fn run(
         mut self,
         inputs: &Inputs,
@@ -191,6 +192,7 @@ impl<'s> Sender<'s> {
                 biased;
                 Some(event) = events.recv() => match event {
                     Event::Done(PING) => missed_pings = 0,
+                    // Dropping a wait completes it.
                     Event::Done(number) => drop(self.waits.remove(&number)),
                     Event::Problems(problems) => drop(process.problems.send_replace(problems)),
                     Event::Traffic(traffic) => inputs.traffic.iter().for_each(|sum| sum.add(&traffic)),
@@ -211,6 +213,7 @@ impl<'s> Sender<'s> {
                     self.pings = self.pings.saturating_add(1);
                     self.send(&Request::Wait(PING, Condition::Received)).await?;
 
+                    // No event announces renewed credentials, or that `Synced` is due after enough pings.
                     self.send_credentials(inputs).await?;
                     self.send_allocs(&inputs.allocs).await?;
                 }

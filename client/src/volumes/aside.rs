@@ -52,6 +52,9 @@ impl Aside {
     }
 
     /// Takes the data and the mark out of a volume. Returns whether it had data.
+    ///
+    /// Within one mount, the steps are `PARTIAL`, `SPLIT` and `COMPLETE`, and otherwise only the first and the last.
+    /// `EMPTIED` then keeps a repeated call from deleting what the restore has written since.
     pub(super) fn take(&self, root: &Root, cancel: &CancellationToken) -> io::Result<bool> {
         let volume = root.inode()?;
         let dir = ensure_dir(&self.old_copies, &self.name)?;

@@ -88,6 +88,7 @@ pub async fn find(
             }
 
             let parsed = jobspec::jobfile::parse("", &export.job_file).unwrap_or_default();
+            // A shared volume is an error. A shared static port only means that this job must stop first.
             let blocks_new_job = match parsed.first() {
                 Some(old) => check_conflicts(old, &new_jobs)?,
                 None if new_jobs.is_empty() => false,

@@ -141,10 +141,11 @@ fn delete_table() -> String {
     format!("add table inet {TABLE}\ndelete table inet {TABLE}\n")
 }
 
-/// Matches the packets from a local bridge whose source address belongs to that bridge.
+/// Matches the packets from a local bridge whose source address belongs to that bridge. `uplinks` are excluded, because
+/// they have a default route and carry outside traffic.
 fn from_container(uplinks: &BTreeSet<String>) -> String {
-    let others: String = uplinks.iter().map(|name| format!("iifname != \"{name}\" ")).collect();
-    format!("meta iifkind \"bridge\" {others}fib saddr . iif oif exists")
+    let not_uplink: String = uplinks.iter().map(|name| format!("iifname != \"{name}\" ")).collect();
+    format!("meta iifkind \"bridge\" {not_uplink}fib saddr . iif oif exists")
 }
 
 fn set(elements: impl IntoIterator<Item = impl Display>) -> String {

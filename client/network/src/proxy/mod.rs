@@ -104,28 +104,28 @@ impl Proxy {
         tunnel: Option<TcpListener>,
         stop_accepting: CancellationToken,
     ) {
-        let tasks = TaskTracker::new();
+        let connections = TaskTracker::new();
         let from_tasks = async {
-            // Until then, a predecessor accepts the connections, or they wait in the backlog.
+            // Until the peers have settled, a predecessor accepts the connections, or they wait in the backlog.
             self.settled().await;
-            let spawn = |socket, ticket| drop(tasks.spawn(self.clone().serve_task(socket, ticket)));
+            let spawn = |socket, ticket| drop(connections.spawn(self.clone().serve_task(socket, ticket)));
             self.accept(redirected, spawn).await;
         };
         let from_nodes = async {
             let Some(listener) = tunnel else { return };
             let spawn = |socket, ticket| {
-                tasks.spawn(self.clone().serve_node(socket, ticket, stop_accepting.clone()));
+                connections.spawn(self.clone().serve_node(socket, ticket, stop_accepting.clone()));
             };
             self.accept(listener, spawn).await;
         };
 
         let serve = async {
             stop_accepting.run_until_cancelled(async { tokio::join!(from_tasks, from_nodes) }).await;
-            tasks.close();
-            tasks.wait().await;
+            connections.close();
+            connections.wait().await;
         };
 
-        // The first pass over the tables must precede the first announcement.
+        // `biased` lets `Peers::run` read the tables before `serve` announces any copy to another node.
         tokio::select! {
             biased;
             _ = self.0.peers.run() => {}

@@ -437,6 +437,7 @@ impl RouteHealth {
                 copy.probes.record(false);
                 copy.score = copy.score.saturating_sub(1);
             }
+            // An unreachable node is a fault whichever page was requested.
             ProbeResult::Failed(state, message) if is_significant || state == CopyState::Unreachable => {
                 copy.probes.record(true);
                 // Errors must add up to `FAILING_SCORE`. A copy that does not answer or is unreachable has a

@@ -49,6 +49,7 @@ impl State {
         let mut all = Vec::new();
         for (group, index, node) in record.volumes.iter() {
             let Some(spec) = record.spec(group) else { continue };
+            // A binding stays recorded after the current version has stopped using its data.
             if record.bound_node(group, index).is_none() {
                 continue;
             }
@@ -57,7 +58,7 @@ impl State {
                 spec.volumes.iter().filter(|(_, volume)| spec.data_volumes().any(|data| data == *volume));
             let declared = declared.map(|(name, volume)| (name.clone(), volume.clone()));
 
-            // A kept volume that the job now declares is listed only once.
+            // Kept volumes are the anonymous Docker volumes of an image. One that the job now declares is listed once.
             let kept = self.needed_kept_volumes(record, group, index).into_iter();
             let kept = kept.filter(|name| spec.data_volumes().all(|data| data.source.name() != name));
             let kept = kept.map(|name| (name.clone(), Volume::new(VolumeSource::Docker(name))));

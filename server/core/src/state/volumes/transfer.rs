@@ -150,15 +150,15 @@ impl Phase {
 }
 
 impl Transfer {
-    /// Returns whether the user must fill the volumes and finish the restore.
+    /// Returns whether the user must fill the volumes and finish the restore. An import outside of a restore counts too.
     #[must_use]
     pub fn awaits_user(&self) -> bool {
         let is_manual = self.restore.as_ref().is_none_or(|restore| restore.source == Source::Manual);
         is_manual && matches!(self.phase, Phase::Restoring | Phase::Importing)
     }
 
-    /// Returns whether the slots stay on their node, and every write that has begun in the restore has
-    /// completed.
+    /// Returns whether the slots stay on their node, and no volume's last write is unfinished. That is also true of a
+    /// volume that a restore has emptied, and that nothing has written to yet.
     #[must_use]
     pub fn has_intact_data(&self) -> bool {
         self.from == self.to && self.writers.values().all(|writer| *writer == Writer::Completed)
