@@ -62,6 +62,12 @@ impl Timings {
         self.election_min * 5 / 6
     }
 
+    /// Returns how long the leader waits for the response to a heartbeat. openraft sends no other heartbeat to
+    /// that follower meanwhile, so the timeout is shorter than the lease.
+    pub(super) fn heartbeat_timeout(&self) -> Duration {
+        self.election_min * 2 / 3
+    }
+
     /// Returns how long a candidate waits for votes.
     pub(super) fn vote_timeout(&self) -> Duration {
         self.election_min * 2 / 3
@@ -105,6 +111,10 @@ pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, 
         enable_elect: false,
         election_timeout_min: millis(config.timings.vote_timeout()),
         election_timeout_max: millis(config.timings.lease()),
+        // A restarted leader would start an election without a pre-vote, and could depose its successor.
+        enable_leader_restore: Some(false),
+        // A follower may restart with an old copy of its data.
+        allow_log_reversion: Some(true),
         max_payload_entries: REPLICATION_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::Never,
         // The `compaction` module decides which entries are purged.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::storage;
+use crate::errors::causes;
 
 /// An error starting the Raft node. Nothing is left running, and the data directory can be reopened.
 #[derive(Debug, thiserror::Error)]
@@ -52,4 +53,9 @@ pub enum ProposeError {
     /// The server is stopping or has failed. The command is not in the log.
     #[error("the server is stopping")]
     Stopped,
+}
+
+/// Converts an error for openraft, which stores errors as strings. Includes the whole chain of causes.
+pub(super) fn to_io_error(error: impl std::error::Error) -> io::Error {
+    io::Error::other(causes(&error))
 }

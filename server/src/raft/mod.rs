@@ -13,7 +13,6 @@ mod handle;
 mod members;
 mod reads;
 mod recovery;
-mod resumed;
 pub mod snapshot;
 pub mod storage;
 #[cfg(test)]
@@ -22,6 +21,7 @@ mod testing;
 mod tests;
 mod transport;
 mod types;
+mod writes;
 
 pub use config::{Bootstrap, Config, Timings};
 pub use election::leadership::Leadership;

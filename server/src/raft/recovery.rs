@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::{CommittedLeaderId, EntryPayload};
+use openraft::EntryPayload;
 use proto::wire::v1::{self, RaftPreVoteResult};
 use server_core::membership::recovery::Contact;
 use tokio::time::{sleep, timeout};
@@ -16,8 +16,8 @@ use tonic::Code;
 use super::storage::{self, LogStore};
 use super::transport::links::Links;
 use super::transport::route::LocalRoute;
-use super::types::{Batch, Entry, LogId, Membership, Vote};
-use super::{ClusterId, Dial, Fsm, Member, codec};
+use super::types::{Batch, Entry, LeaderId, LogId, Membership, Vote};
+use super::{ClusterId, Dial, Member, codec};
 use crate::raft::members::peer;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,13 +36,13 @@ pub(crate) struct StoppedLog {
 
 impl StoppedLog {
     /// Opens the log in a data directory. Fails if the log is empty or damaged.
-    pub(crate) fn open<M: Fsm>(data_dir: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(data_dir: &Path) -> Result<Self, Failure> {
         let store = storage::open(&data_dir.join("raft"))?;
         let state = store.state();
         let last = match (state.last, &state.purged) {
             (Some(index), _) => {
                 let record = store.read(index..index + 1, usize::MAX)?.pop();
-                record.map(|record| codec::decode::<Entry<M>>(&record)).transpose()?.map(|entry| entry.log_id)
+                record.map(|record| codec::decode::<Entry>(&record)).transpose()?.map(|entry| entry.log_id)
             }
             (None, Some((_, mark))) => codec::decode(mark)?,
             (None, None) => None,
@@ -94,18 +94,14 @@ impl StoppedLog {
     /// Appends `commands` and a membership of only `own`, and commits the whole log.
     ///
     /// The membership comes last. After a crash, the recovery is therefore either complete or can be repeated.
-    pub(crate) fn continue_alone<M: Fsm>(
-        mut self,
-        own: &Member,
-        commands: Vec<Bytes>,
-    ) -> Result<(), Failure> {
+    pub(crate) fn continue_alone(mut self, own: &Member, commands: Vec<Bytes>) -> Result<(), Failure> {
         let term = self.term + 1;
-        let log_id = |offset| LogId::new(CommittedLeaderId::new(term, own.id), self.last.index + offset);
+        let log_id = |offset| LogId::new(LeaderId { term, node_id: own.id }, self.last.index + offset);
         let membership =
-            Membership::new(vec![BTreeSet::from([own.id])], BTreeMap::from([(own.id, peer(own))]));
+            Membership::new(vec![BTreeSet::from([own.id])], BTreeMap::from([(own.id, peer(own))]))?;
         let entries = [
-            Entry::<M> { log_id: log_id(1), payload: EntryPayload::Normal(Batch::new(commands)) },
-            Entry::<M> { log_id: log_id(2), payload: EntryPayload::Membership(membership) },
+            Entry { log_id: log_id(1), payload: EntryPayload::Normal(Batch::new(commands)) },
+            Entry { log_id: log_id(2), payload: EntryPayload::Membership(membership) },
         ];
         let committed = codec::encode(&Some(log_id(2)));
         self.store.save_vote(&codec::encode(&Vote::new(term, own.id)))?;

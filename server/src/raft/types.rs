@@ -4,13 +4,13 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use openraft::RaftTypeConfig;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tokio::sync::watch;
 
 use super::fsm::Fsm;
+use super::fsm::applier::Applier;
 
 /// The openraft type configuration for state machine `M`. It is generic so that outcomes can be returned in
 /// openraft's own response. A side channel could not tell which outcomes are still awaited.
@@ -21,22 +21,42 @@ impl<M: Fsm> RaftTypeConfig for TypeConfig<M> {
     type R = Outcomes<M::Outcome>;
     type NodeId = u64;
     type Node = Peer;
-    type Entry = openraft::Entry<Self>;
-    type SnapshotData = SnapshotFile;
+    type Term = u64;
+    type LeaderId = LeaderId;
+    type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, Peer>;
+    type Payload = Payload;
+    type Entry = Entry;
     type AsyncRuntime = openraft::TokioRuntime;
-    type Responder = openraft::impls::OneshotResponder<Self>;
+    type Responder<T: Send + 'static> = openraft::impls::ProgressResponder<Self, T>;
+    type Batch<T: Send + 'static> = openraft::impls::InlineBatch<T>;
+    type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-pub(crate) type Raft<M> = openraft::Raft<TypeConfig<M>>;
-pub(crate) type Entry<M> = openraft::Entry<TypeConfig<M>>;
-pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type Vote = openraft::Vote<u64>;
-pub(crate) type StorageError = openraft::StorageError<u64>;
+pub(crate) type Raft<M> = openraft::Raft<TypeConfig<M>, Applier<M>>;
+pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
+pub(crate) type Payload = openraft::EntryPayload<Batch, Membership>;
+pub(crate) type Entry = openraft::Entry<LeaderId, Payload>;
+pub(crate) type LogId = openraft::LogId<LeaderId>;
+pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, Peer>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, Peer>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
+pub(crate) type Snapshot = openraft::Snapshot<LeaderId, Membership, SnapshotFile>;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A follower's response to entries or to a heartbeat.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum AppendResponse {
+    /// The follower's log matches and is durable through the end of the request.
+    Success,
+    /// The follower does not have the entry that precedes the request.
+    Conflict,
+    /// The sender is no longer the leader.
+    HigherVote(Vote),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
     /// The advertised address.
     pub(crate) addr: String,
@@ -44,23 +64,34 @@ pub(crate) struct Peer {
 }
 
 /// The payload of a log entry: a list of commands that are opaque to Raft. Cheap to clone.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone)]
 pub(crate) struct Batch {
-    #[serde(with = "proto::encoding::binary_list")]
     pub(crate) commands: Arc<[Bytes]>,
     /// Set when the batch is appended to the log. A failure before that is final. Afterward, the entry may
     /// still be committed even if this server loses leadership and discards it.
-    #[serde(skip)]
-    pub(crate) appended: Arc<AtomicBool>,
+    pub(crate) appended: watch::Sender<bool>,
 }
 
 impl Batch {
-    pub(crate) fn new(commands: Vec<Bytes>) -> Self {
-        Batch { commands: commands.into(), appended: Arc::default() }
+    pub(crate) fn new(commands: impl Into<Arc<[Bytes]>>) -> Self {
+        Batch { commands: commands.into(), appended: watch::Sender::new(false) }
     }
 
     pub(crate) fn mark_appended(&self) {
-        self.appended.store(true, Ordering::Release);
+        self.appended.send_replace(true);
+    }
+}
+
+/// Omits the commands, because they can contain secrets and openraft logs entries.
+impl fmt::Display for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} commands", self.commands.len())
+    }
+}
+
+impl fmt::Debug for Batch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }
 
@@ -76,20 +107,6 @@ pub(crate) struct Outcomes<O>(pub(crate) Vec<O>);
 impl<O> fmt::Debug for Outcomes<O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} outcomes", self.0.len())
-    }
-}
-
-/// openraft requires serde on every type. Outcomes never leave the process, so both implementations return an
-/// error.
-impl<O> Serialize for Outcomes<O> {
-    fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {
-        Err(serde::ser::Error::custom("outcomes do not leave the process"))
-    }
-}
-
-impl<'de, O> Deserialize<'de> for Outcomes<O> {
-    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-        Err(serde::de::Error::custom("outcomes do not leave the process"))
     }
 }
 

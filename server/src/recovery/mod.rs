@@ -20,7 +20,6 @@ use tonic::transport::Channel;
 use self::pause::Pause;
 use crate::cluster::Cluster;
 use crate::errors::causes;
-use crate::fsm::StateMachine;
 use crate::membership::replaced_notice;
 use crate::raft::{self, BadAddress, Dial, MemberStatus, PlainDialer, Purpose, StoppedLog, TlsDialer};
 
@@ -72,7 +71,7 @@ impl Survivor {
             return Err(has_quorum_error());
         }
         let dial = Arc::new(TlsDialer::new(credentials(data_dir)?));
-        let log = StoppedLog::open::<StateMachine>(data_dir).map_err(|error| failed(data_dir, &*error))?;
+        let log = StoppedLog::open(data_dir).map_err(|error| failed(data_dir, &*error))?;
         Ok(Self { log, own, others, state, dial, pause })
     }
 
@@ -122,7 +121,7 @@ impl Survivor {
         let step = state::Kind::StepClock { to: proto::time::now().max(self.state.now) };
         let encode = |kind| encode_command(&Command::internal(self.state.steady_time(), kind)).into();
         let commands = vec![encode(step), encode(kind)];
-        let written = self.log.continue_alone::<StateMachine>(&self.own.member, commands);
+        let written = self.log.continue_alone(&self.own.member, commands);
         written.map_err(|error| Error::refused(format!("cannot write the log: {}", causes(&*error))))
     }
 }

@@ -1,7 +1,7 @@
 //! Group commit: combines queued commands into one log entry.
 //!
-//! openraft 0.9 syncs the log once per entry. Commands that arrive while earlier entries are in flight share the next
-//! entry, and each command still gets its own outcome.
+//! Each entry has a fixed cost in openraft and in the log store. Commands that arrive while earlier entries are in
+//! flight share the next entry, and each command still gets its own outcome.
 
 use std::collections::VecDeque;
 use std::future::Future;

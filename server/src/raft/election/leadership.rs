@@ -1,17 +1,18 @@
 //! Publishes the current leader on a watch channel.
 
+use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::raft::election::leader_contact::{ContactState, LeaderContact};
 use crate::raft::fsm::Fsm;
-use crate::raft::types::{Peer, Raft};
+use crate::raft::types::{Raft, TypeConfig};
 
 /// The current leader, as far as this server knows.
 ///
-/// A Raft term is not a leader epoch. A server can become the leader again in the same term, after a restart
-/// or after losing and regaining its quorum.
+/// A Raft term is not a leader epoch. A server can become the leader again in the same term, after losing
+/// and regaining its quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The newest term this server has seen.
@@ -35,7 +36,10 @@ impl Leadership {
         self.is_leader || self.leader.is_some()
     }
 
-    fn from_metrics(metrics: &RaftServerMetrics<u64, Peer>, contact_state: &ContactState) -> Self {
+    fn from_metrics<M: Fsm>(
+        metrics: &RaftServerMetrics<TypeConfig<M>>,
+        contact_state: &ContactState,
+    ) -> Self {
         let nodes = metrics.membership_config.membership();
         let silent_since = contact_state.lost_since(&metrics.vote);
         let leader = metrics.current_leader.filter(|_| silent_since.is_none());
@@ -61,17 +65,20 @@ pub(crate) async fn publish<M: Fsm>(
 ) {
     let mut metrics = raft.server_metrics();
     let mut contact_state = contact.watch();
+    let mut was_alone = false;
     loop {
         let (now, is_alone) = {
             let metrics = metrics.borrow_and_update();
             let now = Leadership::from_metrics(&metrics, &contact_state.borrow_and_update());
-            // Learners count as members, because they need heartbeats. A removed leader also needs the tick,
-            // in order to step down.
+            // Learners count as members, because they need heartbeats.
             let mut members = metrics.membership_config.membership().nodes();
             let is_alone = now.is_leader && members.all(|(id, _)| *id == metrics.id);
             (now, is_alone)
         };
-        raft.runtime_config().tick(!is_alone);
+        if is_alone != was_alone {
+            raft.runtime_config().tick(!is_alone);
+            was_alone = is_alone;
+        }
         if now.is_leader && !sender.borrow().is_leader {
             // Winning an election counts as a response from a quorum.
             contact.record_contact();

@@ -6,11 +6,13 @@ pub(super) mod leader_contact;
 pub(super) mod leadership;
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver;
 use proto::ids::random_u64;
 use proto::wire::v1;
 use server_core::membership::election::{
@@ -26,13 +28,10 @@ use crate::raft::fsm::Fsm;
 use crate::raft::storage::log::Log;
 use crate::raft::transport::dial::Purpose;
 use crate::raft::transport::links::{Link, Links};
-use crate::raft::types::{LogId, Membership, Peer, Raft, StorageError};
+use crate::raft::types::{LogId, Membership, Peer, Raft, Vote};
 
-/// How long a leader waits for its successor: two election attempts and the expiry of a lease.
+/// How long a leader waits for its successor to catch up and to win the election.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Number of elections that the target of a leadership transfer starts at most.
-const TRANSFER_ATTEMPTS: u32 = 4;
 
 /// Number of election timeouts for which a server starts no election after it has transferred its leadership. If
 /// it receives no requests, it would otherwise miss its successor's election and compete with it.
@@ -51,6 +50,8 @@ pub(crate) struct Elections<M: Fsm> {
 impl<M: Fsm> Elections<M> {
     /// Runs the election timer and the leader's quorum check until Raft stops.
     pub(super) async fn run(self: Arc<Self>) {
+        self.campaign_after_restart().await;
+
         let mut metrics = self.raft.server_metrics();
         let mut election_timeout = self.election_timeout();
         // The elections that this server has started since its last contact with a leader.
@@ -116,6 +117,22 @@ impl<M: Fsm> Elections<M> {
         }
     }
 
+    /// Starts an election without waiting for the election timeout, if this server was the leader before its restart
+    /// and a quorum grants its pre-vote.
+    async fn campaign_after_restart(&self) {
+        let metrics = self.raft.server_metrics();
+        let was_leader = || is_leader_vote(&metrics.borrow_watched().vote, self.own_id);
+        if !was_leader() {
+            return;
+        }
+
+        let voters = voters(metrics.borrow_watched().membership_config.membership());
+        // A successor may make contact during the pre-vote, so check the vote again.
+        if self.wins_pre_vote(&voters).await && was_leader() {
+            self.campaign().await;
+        }
+    }
+
     /// Returns the time since the last contact with a leader or, on the leader, since a quorum last
     /// acknowledged it.
     fn silent_for(&self, voters: &Voters) -> Duration {
@@ -137,7 +154,7 @@ impl<M: Fsm> Elections<M> {
     /// Starts a real election.
     async fn campaign(&self) {
         // If Raft has stopped, the caller finds out on its next wait for metrics.
-        self.raft.trigger().elect().await.ok();
+        self.raft.trigger().elect(false).await.ok();
     }
 
     /// Runs a pre-vote and starts an election if a quorum grants it. Returns how long to wait for the result,
@@ -145,9 +162,7 @@ impl<M: Fsm> Elections<M> {
     /// slow disks each retry would otherwise cancel an election that is about to succeed.
     async fn pre_vote(&self, voters: &Voters, failed: u32) -> Option<Duration> {
         let time_limit = self.timings.vote_timeout();
-        let last_log = self.log.last().await.ok()?;
-        let grants = |answer: &v1::PreVoteResponse| answer.result() == v1::RaftPreVoteResult::Granted;
-        let has_quorum = self.poll(voters, last_log, grants, Purpose::Log, time_limit).await;
+        let has_quorum = self.wins_pre_vote(voters).await;
         let election_wait = time_limit / 4 + jitter(time_limit * 3 / 4) + time_limit * failed.min(2);
         if !(has_quorum
             && self.contact.try_become_candidate(self.own_id, self.timings.election_min, election_wait))
@@ -157,6 +172,13 @@ impl<M: Fsm> Elections<M> {
         tracing::info!("lost contact with the leader; starting an election");
         self.campaign().await;
         Some(election_wait)
+    }
+
+    /// Requests pre-votes, and returns whether a quorum grants them.
+    async fn wins_pre_vote(&self, voters: &Voters) -> bool {
+        let Ok(last_log) = self.log.last().await else { return false };
+        let grants = |answer: &v1::PreVoteResponse| answer.result() == v1::RaftPreVoteResult::Granted;
+        self.poll(voters, last_log, grants, Purpose::Log, self.timings.vote_timeout()).await
     }
 
     /// Asks the voters whether they still follow this leader, for at most `election_max - election_min`.
@@ -212,10 +234,15 @@ impl<M: Fsm> Elections<M> {
         &self,
         candidate: u64,
         candidate_log: Option<LogId>,
-    ) -> Result<v1::RaftPreVoteResult, StorageError> {
+    ) -> io::Result<v1::RaftPreVoteResult> {
         let last_log = self.log.last().await?.map(log_position);
-        let voters = voters(self.raft.server_metrics().borrow().membership_config.membership());
-        let since_contact = self.silent_for(&voters);
+        let voters = voters(self.raft.server_metrics().borrow_watched().membership_config.membership());
+        let vote = self.raft.server_metrics().borrow_watched().vote;
+
+        // A leader that requests a pre-vote has restarted, so its lease has ended. Its quorum checks report no log.
+        let has_leader_restarted = is_leader_vote(&vote, candidate) && candidate_log.is_some();
+        let since_contact = if has_leader_restarted { Duration::MAX } else { self.silent_for(&voters) };
+
         let voter_state = VoterState { since_contact, lease: self.timings.lease(), last_log };
         Ok(match answer_pre_vote(voter_state, candidate_log.map(log_position)) {
             PreVoteResult::Granted if self.contact.try_grant_pre_vote(candidate, self.head_start()) => {
@@ -225,21 +252,6 @@ impl<M: Fsm> Elections<M> {
             PreVoteResult::LeaderAlive => v1::RaftPreVoteResult::LeaderAlive,
             PreVoteResult::LogIsBehind => v1::RaftPreVoteResult::LogIsBehind,
         })
-    }
-
-    /// Starts an election immediately at the leader's request. Retries a few times, because other voters may
-    /// still hold the old leader's lease.
-    pub(super) async fn accept_transfer(&self, from: u64) {
-        let mut metrics = self.raft.server_metrics();
-        for _ in 0..TRANSFER_ATTEMPTS {
-            if self.raft.trigger().elect().await.is_err() {
-                return;
-            }
-            let elected = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader != from));
-            if timeout(TRANSFER_TIMEOUT / TRANSFER_ATTEMPTS, elected).await.is_ok() {
-                return;
-            }
-        }
     }
 
     /// Transfers leadership to the most up-to-date voter, restricted to `targets` if given. Waits at most
@@ -252,7 +264,7 @@ impl<M: Fsm> Elections<M> {
         }
         let mut metrics = self.raft.server_metrics();
         let own = self.own_id;
-        let elected = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader != own));
+        let elected = metrics.wait_until(|now| now.current_leader.is_some_and(|leader| leader != own));
         match timeout_at(deadline, elected).await {
             Ok(_) => tracing::info!("transferred leadership"),
             Err(_) => tracing::warn!("leadership transfer timed out"),
@@ -281,16 +293,14 @@ impl<M: Fsm> Elections<M> {
             metrics.changed().await.ok()?;
         };
         let mut link = self.links.get(next, &peer).ok()?;
-        let request = v1::TimeoutNowRequest { route: Some(link.route()), vote: codec::encode(&vote) };
         tracing::info!(next = peer.name, "transferring leadership");
         self.contact.abstain(self.timings.election_max * ABSTENTION_TIMEOUTS);
-        let result = link.log.timeout_now(request).await.ok()?;
-        result.into_inner().campaigning.then_some(next)
+        link.request_election(&vote).await.ok()?.then_some(next)
     }
 
     fn others(&self, voters: &Voters) -> impl Iterator<Item = Link> {
         let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let ids = voters.all();
         let nodes = metrics.membership_config.membership().nodes();
         let others = nodes.filter(|(id, _)| ids.contains(id) && **id != self.own_id);
@@ -317,6 +327,11 @@ async fn request_pre_vote(
         Err(_) => None,
     };
     (link.target, answer)
+}
+
+/// Returns whether `vote` has made `server` the leader.
+pub(super) fn is_leader_vote(vote: &Vote, server: u64) -> bool {
+    vote.committed && vote.leader_id.node_id == server
 }
 
 fn voters(membership: &Membership) -> Voters {

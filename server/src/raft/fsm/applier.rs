@@ -1,16 +1,18 @@
 //! openraft's state machine, implemented on top of [`Fsm`].
 
+use std::io;
 use std::sync::Arc;
 
-use openraft::storage::RaftStateMachine;
-use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageIOError};
+use futures::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{EntryPayload, RaftSnapshotBuilder};
 
-use crate::errors::causes;
+use crate::raft::error::to_io_error;
 use crate::raft::fsm::{Fsm, FsmSnapshot, RestoreError};
 use crate::raft::snapshot::file::{self as snapshot_file, Reader};
 use crate::raft::snapshot::{Snapshots, StoredSnapshot};
 use crate::raft::types::{
-    Entry, LogId, Outcomes, SnapshotFile, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
+    Entry, LogId, Outcomes, Snapshot, SnapshotFile, SnapshotMeta, StoredMembership, TypeConfig,
 };
 
 /// The state machine and the last log entry applied to it.
@@ -19,7 +21,6 @@ pub(crate) struct Applier<M> {
     applied: Option<LogId>,
     membership: StoredMembership,
     snapshots: Arc<Snapshots>,
-    server_id: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +44,6 @@ impl<M: Fsm> Applier<M> {
         snapshots: Arc<Snapshots>,
         mut damaged: Vec<snapshot_file::Error>,
         purged: Option<u64>,
-        server_id: u64,
     ) -> Result<Self, LoadError> {
         let newest = snapshots.newest();
         if let Some(purged) = purged
@@ -55,7 +55,7 @@ impl<M: Fsm> Applier<M> {
             tracing::error!(%error, "moved a damaged snapshot aside; recovering from the previous snapshot and the log");
         }
         let membership = StoredMembership::default();
-        let mut applier = Applier { fsm, applied: None, membership, snapshots, server_id };
+        let mut applier = Applier { fsm, applied: None, membership, snapshots };
         if let Some(stored) = newest {
             applier.restore(&stored)?;
         }
@@ -77,7 +77,7 @@ impl<M: Fsm> Applier<M> {
         Ok(())
     }
 
-    fn apply_entry(&mut self, entry: Entry<M>) -> Outcomes<M::Outcome> {
+    fn apply_entry(&mut self, entry: Entry) -> Outcomes<M::Outcome> {
         let index = entry.log_id.index;
         self.applied = Some(entry.log_id);
         match entry.payload {
@@ -94,57 +94,49 @@ impl<M: Fsm> Applier<M> {
 }
 
 impl<M: Fsm> RaftStateMachine<TypeConfig<M>> for Applier<M> {
+    type SnapshotData = SnapshotFile;
     type SnapshotBuilder = Builder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Outcomes<M::Outcome>>, StorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<M>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig<M>>>> + Unpin + Send,
     {
-        let outcomes = entries.into_iter().map(|entry| self.apply_entry(entry)).collect();
+        let mut responses = Vec::new();
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let outcomes = self.apply_entry(entry);
+            if let Some(responder) = responder {
+                responses.push((responder, outcomes));
+            }
+        }
+
+        // Publish the state before responding, so that a proposer can read its own write.
         if let Some(applied) = self.applied {
             self.fsm.batch_applied(applied.index);
         }
-        Ok(outcomes)
+        for (responder, outcomes) in responses {
+            responder.send(outcomes);
+        }
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let position = self.applied.map_or_else(|| "empty".into(), |id| id.to_string());
         Builder {
-            meta: SnapshotMeta {
-                last_log_id: self.applied,
-                last_membership: self.membership.clone(),
-                // Include the server id, because two servers' snapshots of the same position may differ in
-                // their bytes.
-                snapshot_id: format!("{position}-by-{:x}", self.server_id),
-            },
+            meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
             frozen: Some(self.fsm.snapshot()),
             snapshots: self.snapshots.clone(),
         }
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError> {
-        Ok(Box::new(self.snapshots.incoming()))
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
+        let stored = self.snapshots.install(meta, &snapshot).map_err(to_io_error)?;
+        self.restore(&stored).map_err(to_io_error)
     }
 
-    async fn install_snapshot(
-        &mut self,
-        meta: &SnapshotMeta,
-        snapshot: Box<SnapshotFile>,
-    ) -> Result<(), StorageError> {
-        let failed = |error: &dyn std::error::Error| {
-            StorageIOError::read_snapshot(Some(meta.signature()), to_any_error(error))
-        };
-        let stored = self.snapshots.install(meta, &snapshot).map_err(|error| failed(&error))?;
-        self.restore(&stored).map_err(|error| failed(&error))?;
-        Ok(())
-    }
-
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig<M>>>, StorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.snapshots.newest().map(StoredSnapshot::into_snapshot))
     }
 }
@@ -157,26 +149,20 @@ pub(crate) struct Builder {
 }
 
 impl<M: Fsm> RaftSnapshotBuilder<TypeConfig<M>> for Builder {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig<M>>, StorageError> {
-        let failed =
-            |error: &dyn std::error::Error| StorageIOError::write_snapshot(None, to_any_error(error));
-        let frozen = self.frozen.take().ok_or_else(|| {
-            StorageIOError::write_snapshot(None, AnyError::error("the snapshot builder was already used"))
-        })?;
+    type SnapshotData = SnapshotFile;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let frozen =
+            self.frozen.take().ok_or_else(|| io::Error::other("the snapshot builder was already used"))?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let written = tokio::task::spawn_blocking(move || snapshots.write(&meta, &*frozen)).await;
-        let stored = written.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        let stored = written.map_err(to_io_error)?.map_err(to_io_error)?;
         Ok(stored.into_snapshot())
     }
 }
 
 impl StoredSnapshot {
-    fn into_snapshot<M: Fsm>(self) -> Snapshot<TypeConfig<M>> {
-        Snapshot { meta: self.meta, snapshot: Box::new(SnapshotFile { path: self.path }) }
+    fn into_snapshot(self) -> Snapshot {
+        Snapshot { meta: self.meta, snapshot: SnapshotFile { path: self.path } }
     }
-}
-
-/// Converts an error for openraft, which stores errors as strings. Includes the whole chain of causes.
-pub(crate) fn to_any_error(error: &dyn std::error::Error) -> AnyError {
-    AnyError::error(causes(error))
 }

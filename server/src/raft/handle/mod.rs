@@ -5,14 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
+use openraft::RaftMetrics;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{Fatal, InitializeError, RaftError};
 use server_core::state::COMMAND_BYTES_MAX;
 use tokio::runtime::Runtime;
-use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::snapshot::compaction;
 use super::storage;
+use crate::errors::causes;
 use crate::raft::batcher::{self, PROPOSALS_QUEUED, Proposal};
 use crate::raft::config::{Bootstrap, Config, openraft_config};
 use crate::raft::election::Elections;
@@ -21,19 +24,21 @@ use crate::raft::election::leadership::{self, Leadership};
 use crate::raft::error::{ProposeError, StartError};
 use crate::raft::fsm::Fsm;
 use crate::raft::fsm::applier::Applier;
-use crate::raft::reads::{self, READERS_QUEUED, Reader};
-use crate::raft::resumed::ResumedLeader;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::storage::log::Log;
 use crate::raft::storage::writer::Writer;
-use crate::raft::transport::Network;
 use crate::raft::transport::links::Links;
 use crate::raft::transport::route::LocalRoute;
 use crate::raft::transport::service::Service;
-use crate::raft::types::{Batch, Peer, Raft};
+use crate::raft::transport::{Heartbeats, Network};
+use crate::raft::types::{LeaderId, Peer, Raft, TypeConfig};
+use crate::raft::writes;
 
 /// How long `snapshot_now` waits before it asks openraft again, which ignores a request while it writes a snapshot.
 const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long the start waits for the election of the only voter, which takes three syncs.
+const SOLE_VOTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Threads of Raft's dedicated runtime, which keeps a busy API from delaying it.
 const RUNTIME_THREADS: usize = 2;
@@ -73,8 +78,6 @@ struct Shared<M: Fsm> {
     raft: Raft<M>,
     writer: Writer,
     proposals: mpsc::Sender<Proposal<M::Outcome>>,
-    readers: mpsc::Sender<Reader>,
-    resumed: Option<ResumedLeader>,
     elections: Arc<Elections<M>>,
     service: Service<M>,
     leadership: watch::Receiver<Leadership>,
@@ -174,8 +177,18 @@ impl<M: Fsm> Handle<M> {
     /// Simulates that no follower has responded for `silent_for`.
     #[cfg(test)]
     pub(crate) fn lose_followers(&self, silent_for: Duration) {
-        let vote = self.shared.raft.server_metrics().borrow().vote;
+        let vote = self.shared.raft.server_metrics().borrow_watched().vote;
         self.shared.elections.contact.mark_lost(vote, silent_for);
+    }
+
+    /// Simulates a disk that hangs until the returned sender is dropped.
+    #[cfg(test)]
+    pub(crate) async fn stall_disk(&self) -> tokio::sync::oneshot::Sender<()> {
+        let (resume, resumed) = tokio::sync::oneshot::channel();
+        let done = Box::new(move |_| resumed.blocking_recv().unwrap_or_default());
+        // The job removes nothing, and its callback blocks the writer thread.
+        self.shared.writer.send(storage::writer::Job::TruncateFrom { index: u64::MAX, done }).await.unwrap();
+        resume
     }
 
     /// Becomes `Some` with the cause when Raft or the log store fails. The process must then exit. A
@@ -187,7 +200,7 @@ impl<M: Fsm> Handle<M> {
     pub fn metrics(&self) -> Metrics {
         let counters = self.shared.writer.counters();
         let metrics = self.shared.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         Metrics {
             term: metrics.current_term,
             last_log: metrics.last_log_index,
@@ -208,7 +221,10 @@ impl<M: Fsm> Handle<M> {
     /// [`ProposeError::Stopped`] if the server stops or fails first.
     pub async fn snapshot_now(&self) -> Result<Option<u64>, ProposeError> {
         let raft = &self.shared.raft;
-        let target = self.metrics().applied;
+        // The metrics can lag behind a write that was just acknowledged.
+        let target = raft.with_raft_state(|state| state.local_committed().map(|id| id.index)).await;
+        let target = target.map_err(|_| ProposeError::Stopped)?;
+
         let mut metrics = raft.data_metrics();
         loop {
             let taken = metrics.borrow_and_update().snapshot.map(|id| id.index);
@@ -263,9 +279,9 @@ async fn start<M: Fsm>(
     let (writer, applier, snapshots) = opened.map_err(|panic| StartError::Core(panic.into()))??;
     let own = LocalRoute { id: server_id, cluster: config.cluster.clone() };
     let links = Links::new(own.clone(), config.dial.clone());
-    let contact = LeaderContact::new();
     let log = Log::new(writer.clone());
-    let network = Network(links.clone());
+    let heartbeats = Heartbeats { writer: writer.clone(), timeout: config.timings.heartbeat_timeout() };
+    let network = Network { links: links.clone(), heartbeats };
     let raft = match start_openraft(&config, openraft, log.clone(), applier, network).await {
         Ok(raft) => raft,
         Err(error) => {
@@ -273,16 +289,16 @@ async fn start<M: Fsm>(
             return Err(error);
         }
     };
+
+    let contact = LeaderContact::new();
     let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED);
-    let (readers, reading) = mpsc::channel(READERS_QUEUED);
     let (leadership_tx, leadership) = watch::channel(Leadership::default());
     let (fatal_tx, fatal) = watch::channel(None);
     let (stopping, stop) = watch::channel(false);
     let submitter = raft.clone();
-    tokio::spawn(batcher::run(queue, move |batch| submit(submitter.clone(), batch)));
+    let order = Arc::new(Mutex::new(()));
+    tokio::spawn(batcher::run(queue, move |batch| writes::submit(submitter.clone(), order.clone(), batch)));
     tokio::spawn(leadership::publish(raft.clone(), contact.clone(), leadership_tx));
-    let resumed = ResumedLeader::detect(&raft, log.clone(), server_id).await;
-    tokio::spawn(reads::run(raft.clone(), resumed, reading));
     let timings = config.timings;
     let elections = Elections { own_id: server_id, raft: raft.clone(), log, links, contact, timings };
     let elections = Arc::new(elections);
@@ -295,8 +311,6 @@ async fn start<M: Fsm>(
         raft,
         writer,
         proposals,
-        readers,
-        resumed,
         elections,
         service,
         leadership,
@@ -318,7 +332,7 @@ fn open<M: Fsm>(config: &Config, fsm: M) -> Result<Opened<M>, StartError> {
     let opened = Snapshots::open(&dir.join("snapshots"));
     let (snapshots, damaged) = opened.map_err(|error| StartError::State(error.into()))?;
     let snapshots = Arc::new(snapshots);
-    let applier = Applier::load(fsm, snapshots.clone(), damaged, purged, config.server_id);
+    let applier = Applier::load(fsm, snapshots.clone(), damaged, purged);
     let applier = applier.map_err(|error| StartError::State(error.into()))?;
     let writer = Writer::start(store).map_err(StartError::Thread)?;
     Ok((writer, applier, snapshots))
@@ -335,6 +349,7 @@ async fn start_openraft<M: Fsm>(
 ) -> Result<Raft<M>, StartError> {
     let raft = Raft::new(config.server_id, openraft, network, log, applier).await;
     let raft = raft.map_err(|error| StartError::Core(error.into()))?;
+    elect_sole_voter(&raft, config.server_id).await.map_err(|error| StartError::Core(error.into()))?;
     if config.bootstrap == Bootstrap::Wait {
         // Skip the membership check below. A learner may not have received the entry that adds it yet.
         return Ok(raft);
@@ -360,19 +375,25 @@ async fn start_openraft<M: Fsm>(
     Ok(raft)
 }
 
-/// Proposes one entry and waits until it is applied.
-async fn submit<M: Fsm>(raft: Raft<M>, batch: Batch) -> Result<Vec<M::Outcome>, ProposeError> {
-    let appended = batch.appended.clone();
-    // Once the entry is in the log, an error is not final: a later leader may still commit it.
-    let in_log = || appended.load(std::sync::atomic::Ordering::Acquire);
-    match raft.client_write(batch).await {
-        Ok(response) => Ok(response.data.0),
-        Err(_) if in_log() => Err(ProposeError::Unknown),
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
-            Err(ProposeError::NotLeader { addr: forward.leader_node.map(|peer| peer.addr) })
-        }
-        Err(_) => Err(ProposeError::Stopped),
+/// Elects this server if it is the only voter, and waits until it has applied its whole log. A restarted single server
+/// then accepts requests as soon as it has started.
+async fn elect_sole_voter<M: Fsm>(raft: &Raft<M>, own_id: u64) -> Result<(), Fatal<TypeConfig<M>>> {
+    let membership = raft.with_raft_state(|state| state.membership_state.effective().clone()).await?;
+    if !membership.voter_ids().eq([own_id]) {
+        return Ok(());
     }
+
+    raft.trigger().elect(false).await?;
+    // A failure of Raft ends the wait, and `watch_for_failure` reports it. After a timeout, the election timer takes over.
+    timeout(SOLE_VOTER_TIMEOUT, raft.metrics().wait_until(is_caught_up_leader)).await.ok();
+    Ok(())
+}
+
+/// Returns whether this server is the leader and has applied an entry of its own term. Until then, its state can lack
+/// acknowledged writes, because the commit index is saved with a delay.
+fn is_caught_up_leader<M: Fsm>(metrics: &RaftMetrics<TypeConfig<M>>) -> bool {
+    let own = LeaderId { term: metrics.current_term, node_id: metrics.id };
+    metrics.state.is_leader() && metrics.last_applied.is_some_and(|id| id.leader_id == own)
 }
 
 /// Reports a failure of Raft or the log store, unless a stop was requested.
@@ -399,7 +420,7 @@ async fn watch_for_failure<M: Fsm>(
     let store_died = async {
         loop {
             if let Some(failure) = &*store.borrow_and_update() {
-                break crate::raft::fsm::applier::to_any_error(failure).to_string();
+                break causes(failure);
             }
             if store.changed().await.is_err() {
                 break "the log store exited".to_owned();

@@ -4,22 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use openraft::error::{ClientWriteError, InitializeError, RaftError};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use proto::wire::v1::raft_server::RaftServer;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::Handle;
+use super::{Handle, is_caught_up_leader};
 use crate::raft::fsm::Fsm;
 use crate::raft::members::{Member, MemberStatus, MembershipError, peer};
-use crate::raft::reads::ReadError;
+use crate::raft::reads::{self, ReadError};
 use crate::raft::transport::service::Service;
 use crate::raft::types::Peer;
+use crate::raft::writes::{WriteResult, retry_while_leader};
 
 /// Time to commit the two entries of a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-
-type ChangeResult<R> = Result<R, RaftError<u64, ClientWriteError<u64, Peer>>>;
 
 /// Ends the pause of proposals. The loss of leadership cancels the task that transfers it.
 struct ResumeOnDrop<'p>(&'p watch::Sender<bool>);
@@ -80,7 +80,7 @@ impl<M: Fsm> Handle<M> {
     /// # Errors
     /// See [`MembershipError`]. Rejected while another change is uncommitted.
     pub async fn add_learner(&self, member: &Member) -> Result<(), MembershipError> {
-        self.await_change(self.shared.raft.add_learner(member.id, peer(member), false)).await
+        self.await_change(|| self.shared.raft.add_learner(member.id, peer(member), false)).await
     }
 
     /// Updates a member's address and name. The caller must verify that the same server is at the new
@@ -90,13 +90,13 @@ impl<M: Fsm> Handle<M> {
     /// See [`MembershipError`]. Rejected for a non-member, and while another change is uncommitted.
     pub async fn update_address(&self, member: &Member) -> Result<(), MembershipError> {
         let metrics = self.shared.raft.server_metrics();
-        let stored = metrics.borrow().membership_config.membership().get_node(&member.id).cloned();
+        let stored = metrics.borrow_watched().membership_config.membership().get_node(&member.id).cloned();
         match stored {
             None => Err(MembershipError::Refused(format!("{} is not a member", member.name))),
             Some(stored) if stored == peer(member) => Ok(()),
             Some(_) => {
                 let change = ChangeMembers::SetNodes(BTreeMap::from([(member.id, peer(member))]));
-                self.await_change(self.shared.raft.change_membership(change, true)).await
+                self.await_change(|| self.shared.raft.change_membership(change.clone(), true)).await
             }
         }
     }
@@ -108,7 +108,7 @@ impl<M: Fsm> Handle<M> {
     /// See [`MembershipError`]. Rejected for a non-member, and while another change is uncommitted.
     pub async fn promote(&self, ids: &[u64]) -> Result<(), MembershipError> {
         let change = ChangeMembers::AddVoterIds(ids.iter().copied().collect());
-        self.await_change(self.shared.raft.change_membership(change, true)).await
+        self.await_change(|| self.shared.raft.change_membership(change.clone(), true)).await
     }
 
     /// Removes a voter or a learner. A leader that removes itself stays the leader until the change is
@@ -117,7 +117,7 @@ impl<M: Fsm> Handle<M> {
     /// # Errors
     /// See [`MembershipError`]. Rejected for the last voter, and while another change is uncommitted.
     pub async fn remove(&self, id: u64) -> Result<(), MembershipError> {
-        let stored = self.shared.raft.server_metrics().borrow().membership_config.clone();
+        let stored = self.shared.raft.server_metrics().borrow_watched().membership_config.clone();
         let change = if stored.membership().voter_ids().any(|voter| voter == id) {
             ChangeMembers::RemoveVoters(BTreeSet::from([id]))
         } else if stored.membership().get_node(&id).is_some() {
@@ -125,14 +125,14 @@ impl<M: Fsm> Handle<M> {
         } else {
             return Ok(());
         };
-        self.await_change(self.shared.raft.change_membership(change, false)).await
+        self.await_change(|| self.shared.raft.change_membership(change.clone(), false)).await
     }
 
     /// Returns all members, sorted by id. On a follower, the list may miss the latest change.
     #[must_use]
     pub fn members(&self) -> Vec<MemberStatus> {
         let metrics = self.shared.raft.metrics();
-        let metrics = metrics.borrow();
+        let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let matched = |id: u64| metrics.replication.as_ref()?.get(&id).copied().flatten().map(|id| id.index);
@@ -149,12 +149,10 @@ impl<M: Fsm> Handle<M> {
     /// writes. Its reads then need no quorum check.
     #[must_use]
     pub fn is_sole_leader(&self) -> bool {
-        let metrics = self.shared.raft.server_metrics();
-        let metrics = metrics.borrow();
+        let metrics = self.shared.raft.metrics();
+        let metrics = metrics.borrow_watched();
         let mut members = metrics.membership_config.membership().nodes();
-        let is_caught_up =
-            || self.shared.resumed.is_none_or(|it| it.is_caught_up(&self.shared.raft.metrics().borrow()));
-        metrics.state.is_leader() && members.all(|(id, _)| *id == metrics.id) && is_caught_up()
+        is_caught_up_leader(&metrics) && members.all(|(id, _)| *id == metrics.id)
     }
 
     /// Transfers leadership to one of `targets`, pausing proposals for at most `TRANSFER_TIMEOUT`. This
@@ -168,29 +166,24 @@ impl<M: Fsm> Handle<M> {
     /// Waits until all previously acknowledged writes are applied here, so that a following read is
     /// linearizable. Returns the read index.
     ///
-    /// Concurrent callers share one quorum check. Takes at most `READ_INDEX_TIMEOUT`, or twice that if a
-    /// check was already running.
+    /// Concurrent callers share one quorum check. Takes at most `READ_INDEX_TIMEOUT`.
     ///
     /// # Errors
     /// See [`ReadError`]. Succeeds only on a leader that a quorum confirms.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
-        let (reader, answer) = oneshot::channel();
-        let result = async {
-            self.shared.readers.send(reader).await.map_err(|_| ReadError::Stopped)?;
-            answer.await.unwrap_or(Err(ReadError::Stopped))
-        };
         tokio::select! {
-            result = result => result,
+            result = reads::confirm(&self.shared.raft) => result,
             () = self.leader_lost() => Err(ReadError::NotLeader { addr: None }),
         }
     }
 
     /// Waits for a membership change. Reports its outcome as unknown if contact with the leader is lost
     /// first.
-    async fn await_change<R>(
+    async fn await_change<F: Future<Output = WriteResult<M>>>(
         &self,
-        change: impl Future<Output = ChangeResult<R>>,
+        change: impl Fn() -> F,
     ) -> Result<(), MembershipError> {
+        let change = retry_while_leader(&self.shared.raft, change);
         let result = tokio::select! {
             result = timeout(CHANGE_TIMEOUT, change) => result.map_err(|_| MembershipError::Unknown)?,
             () = self.leader_lost() => return Err(MembershipError::Unknown),
@@ -202,6 +195,10 @@ impl<M: Fsm> Handle<M> {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
                 MembershipError::Refused(error.to_string())
             }
+            // A precondition fails if another change comes between the two entries of this one.
+            RaftError::APIError(
+                ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::PreconditionFailed(_),
+            ) => MembershipError::Unknown,
             RaftError::Fatal(_) => MembershipError::Stopped,
         })
     }

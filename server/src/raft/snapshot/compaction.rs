@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::raft::fsm::Fsm;
@@ -93,7 +94,6 @@ pub(crate) async fn run<M: Fsm>(raft: Raft<M>, writer: Writer, snapshots: Arc<Sn
                 needs_tick = true;
             }
         }
-        metrics.mark_unchanged();
         let appended = writer.counters().appended_bytes();
         let stats = LogStats {
             grown: appended - appended_at_last,
@@ -115,9 +115,9 @@ pub(crate) async fn run<M: Fsm>(raft: Raft<M>, writer: Writer, snapshots: Arc<Sn
             }
         }
         // openraft purges only entries that its latest known snapshot covers.
-        let snapshot_index = metrics.borrow().snapshot.map(|id| id.index);
+        let snapshot_index = metrics.borrow_watched().snapshot.map(|id| id.index);
         let purgeable = snapshots.purgeable_through().filter(|index| Some(*index) <= snapshot_index);
-        let purged = metrics.borrow().purged.map(|id| id.index);
+        let purged = metrics.borrow_watched().purged.map(|id| id.index);
         if let Some(index) = next_purge(purged, requested, purgeable) {
             requested = Some(index);
             if raft.trigger().purge_log(index).await.is_err() {

@@ -203,12 +203,11 @@ fn check(path: &Path) -> Result<StoredSnapshot, Error> {
 mod tests {
     use super::*;
     use crate::raft::testing::Sum;
-    use crate::raft::types::LogId;
-    use openraft::CommittedLeaderId;
+    use crate::raft::types::{LeaderId, LogId};
 
     fn meta(index: u64) -> SnapshotMeta {
-        let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 1), index));
-        SnapshotMeta { last_log_id, last_membership: Default::default(), snapshot_id: format!("s{index}") }
+        let last_log_id = Some(LogId::new(LeaderId { term: 1, node_id: 1 }, index));
+        SnapshotMeta { last_log_id, last_membership: Default::default() }
     }
 
     fn write(snapshots: &Snapshots, index: u64) -> PathBuf {

@@ -46,8 +46,6 @@ struct ReceiveState {
 
 #[derive(Clone, Debug)]
 struct Receiving {
-    /// The encoded metadata, which identifies the snapshot.
-    head: Bytes,
     meta: SnapshotMeta,
     vote: Vote,
     bytes: u64,
@@ -79,7 +77,6 @@ impl Incoming {
     /// and the offset to send from.
     pub(crate) async fn begin(
         self: &Arc<Self>,
-        head: Bytes,
         meta: SnapshotMeta,
         vote: Vote,
         bytes: u64,
@@ -92,7 +89,12 @@ impl Incoming {
             }
             state.transfer += 1;
             let transfer = state.transfer;
-            let is_same = |partial: &&mut Receiving| partial.head == head && partial.bytes == bytes;
+            // Compare the senders too, because two servers' snapshots of the same position may differ in their bytes.
+            let is_same = |partial: &&mut Receiving| {
+                partial.meta == meta
+                    && partial.bytes == bytes
+                    && partial.vote.leader_id.node_id == vote.leader_id.node_id
+            };
             if let Some(partial) = state.receiving.as_mut().filter(is_same) {
                 partial.vote = vote;
                 return Ok((transfer, partial.written));
@@ -103,7 +105,7 @@ impl Incoming {
             let path = incoming.snapshots.incoming().path;
             let opened = OpenOptions::new().create(true).truncate(true).write(true).open(path);
             let file = Arc::new(opened.map_err(ReceiveError::Write)?);
-            state.receiving = Some(Receiving { head, meta, vote, bytes, written: 0, file });
+            state.receiving = Some(Receiving { meta, vote, bytes, written: 0, file });
             Ok((transfer, 0))
         })
         .await
@@ -180,10 +182,8 @@ async fn blocking<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::codec;
     use crate::raft::testing::Sum;
-    use crate::raft::types::LogId;
-    use openraft::CommittedLeaderId;
+    use crate::raft::types::{LeaderId, LogId};
 
     struct Fixture {
         _dirs: [tempfile::TempDir; 2],
@@ -196,9 +196,8 @@ mod tests {
         /// Creates a receiver and a snapshot from another server.
         fn new() -> Self {
             let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-            let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 1), 9));
-            let meta =
-                SnapshotMeta { last_log_id, last_membership: Default::default(), snapshot_id: "s".into() };
+            let last_log_id = Some(LogId::new(LeaderId { term: 1, node_id: 1 }, 9));
+            let meta = SnapshotMeta { last_log_id, last_membership: Default::default() };
             let theirs = Snapshots::open(dirs[0].path()).unwrap().0;
             let path = theirs.write(&meta, &Sum { total: 1, commands: 1, index: 9 }).unwrap().path;
             let ours = Snapshots::open(dirs[1].path()).unwrap().0;
@@ -207,9 +206,8 @@ mod tests {
         }
 
         async fn begin(&self) -> Result<(u64, u64), ReceiveError> {
-            let head = codec::encode(&self.meta);
             let vote = Vote::new_committed(1, 1);
-            self.incoming.begin(head, self.meta.clone(), vote, self.content.len() as u64).await
+            self.incoming.begin(self.meta.clone(), vote, self.content.len() as u64).await
         }
 
         async fn write(&self, transfer: u64, from: usize, to: usize) -> Result<Vote, ReceiveError> {
@@ -242,6 +240,18 @@ mod tests {
         );
         drop(received);
         assert_eq!(fixture.begin().await.unwrap().1, 0, "the next one is a new file");
+    }
+
+    #[tokio::test]
+    async fn transfer_from_another_leader_restarts_from_zero() {
+        let fixture = Fixture::new();
+        let (transfer, _) = fixture.begin().await.unwrap();
+        fixture.write(transfer, 0, 10).await.unwrap();
+
+        let bytes = fixture.content.len() as u64;
+        let begun = fixture.incoming.begin(fixture.meta.clone(), Vote::new_committed(2, 2), bytes).await;
+        let (_, offset) = begun.unwrap();
+        assert_eq!(offset, 0);
     }
 
     #[tokio::test]

@@ -2,7 +2,6 @@
 //!
 //! Reads go through the writer's queue, so they see every earlier write.
 
-use std::error::Error as StdError;
 use std::fmt::Debug;
 use std::io;
 use std::marker::PhantomData;
@@ -10,16 +9,16 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
-use openraft::{EntryPayload, OptionalSend, RaftLogReader, StorageIOError};
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::time::sleep;
 
 use crate::raft::batcher::ENTRY_BYTES_MAX;
 use crate::raft::codec;
+use crate::raft::error::to_io_error;
 use crate::raft::fsm::Fsm;
-use crate::raft::fsm::applier::to_any_error;
 use crate::raft::storage::writer::{Job, Writer, WriterError};
-use crate::raft::types::{Entry, LogId, StorageError, TypeConfig, Vote};
+use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 
 /// The most bytes in one message to a follower, so that it normally arrives within a heartbeat interval.
 const REPLICATION_BYTES_MAX: usize = ENTRY_BYTES_MAX;
@@ -66,21 +65,21 @@ impl<M: Fsm> Log<M> {
 
     /// The end of the log, including entries that are not synced yet. It normally comes from memory, so that a pre-vote
     /// does not wait for a slow disk.
-    pub(crate) async fn last(&self) -> Result<Option<LogId>, StorageError> {
+    pub(crate) async fn last(&self) -> io::Result<Option<LogId>> {
         if let Some(last) = self.bounds().appended {
             return Ok(Some(last));
         }
         Ok(self.clone().get_log_state().await?.last_log_id)
     }
 
-    async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry<M>>, StorageError> {
+    async fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
         if range.is_empty() {
             return Ok(Vec::new());
         }
-        let records = self.writer.read(range, max_bytes).await.map_err(|error| read_error(&error))?;
+        let records = self.writer.read(range, max_bytes).await.map_err(to_io_error)?;
         let mut entries = Vec::with_capacity(records.len());
         for record in records {
-            entries.push(codec::decode(&record).map_err(|error| read_error(&error))?);
+            entries.push(codec::decode(&record).map_err(to_io_error)?);
         }
         Ok(entries)
     }
@@ -90,11 +89,16 @@ impl<M: Fsm> RaftLogReader<TypeConfig<M>> for Log<M> {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry<M>>, StorageError> {
+    ) -> io::Result<Vec<Entry>> {
         self.read(half_open(&range), usize::MAX).await
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry<M>>, StorageError> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        let state = self.writer.state().await.map_err(to_io_error)?;
+        state.vote.map(|vote| codec::decode(&vote)).transpose().map_err(to_io_error)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start..end, REPLICATION_BYTES_MAX).await
     }
 }
@@ -102,10 +106,10 @@ impl<M: Fsm> RaftLogReader<TypeConfig<M>> for Log<M> {
 impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig<M>>, StorageError> {
-        let state = self.writer.state().await.map_err(|error| read_error(&error))?;
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig<M>>> {
+        let state = self.writer.state().await.map_err(to_io_error)?;
         let purged = state.purged.map(|(_, mark)| codec::decode::<Option<LogId>>(&mark)).transpose();
-        let last_purged_log_id = purged.map_err(|error| read_error(&error))?.flatten();
+        let last_purged_log_id = purged.map_err(to_io_error)?.flatten();
         self.bounds().purge_through(last_purged_log_id.map(|id| id.index));
         let last_log_id = match state.last {
             Some(last) => self.read(last..last + 1, usize::MAX).await?.pop().map(|entry| entry.log_id),
@@ -118,20 +122,13 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let vote = codec::encode(vote);
         let saved = self.writer.complete(|done| Job::SaveVote { vote, done }).await;
-        saved.map_err(|error| StorageIOError::write_vote(to_any_error(&error)).into())
+        saved.map_err(to_io_error)
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        let state =
-            self.writer.state().await.map_err(|error| StorageIOError::read_vote(to_any_error(&error)))?;
-        let vote = state.vote.map(|vote| codec::decode(&vote)).transpose();
-        vote.map_err(|error| StorageIOError::read_vote(to_any_error(&error)).into())
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if self.writer.set_committed(codec::encode(&committed)) {
             let writer = self.writer.clone();
             tokio::spawn(async move {
@@ -143,15 +140,15 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        let state = self.writer.state().await.map_err(|error| read_error(&error))?;
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        let state = self.writer.state().await.map_err(to_io_error)?;
         let mark = state.committed.map(|mark| codec::decode::<Option<LogId>>(&mark)).transpose();
-        mark.map(Option::flatten).map_err(|error| read_error(&error))
+        mark.map(Option::flatten).map_err(to_io_error)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig<M>>) -> Result<(), StorageError>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig<M>>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<M>> + OptionalSend,
+        I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut records = Vec::new();
@@ -168,30 +165,29 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
             }
         }
         let Some(first_index) = first_index else {
-            callback.log_io_completed(Ok(()));
+            callback.io_completed(Ok(()));
             return Ok(());
         };
         self.bounds().appended = entries.last().map(|entry| entry.log_id);
         let done = Box::new(move |result: Result<(), WriterError>| {
-            callback
-                .log_io_completed(result.map_err(|error| io::Error::other(to_any_error(&error).to_string())));
+            callback.io_completed(result.map_err(to_io_error));
         });
         let sent = self.writer.send(Job::Append { first_index, records, done }).await;
-        sent.map_err(|error| write_error(&error))
+        sent.map_err(to_io_error)
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let index = log_id.index;
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        let index = last_kept.map_or(0, |id| id.index + 1);
         self.bounds().appended = None;
         let truncated = self.writer.complete(|done| Job::TruncateFrom { index, done }).await;
-        truncated.map_err(|error| write_error(&error))
+        truncated.map_err(to_io_error)
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let (index, last_purged) = (log_id.index, codec::encode(&Some(log_id)));
         self.bounds().purge_through(Some(index));
         let purged = self.writer.complete(|done| Job::PurgeThrough { index, last_purged, done }).await;
-        purged.map_err(|error| write_error(&error))
+        purged.map_err(to_io_error)
     }
 }
 
@@ -207,12 +203,4 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
         Bound::Unbounded => u64::MAX,
     };
     start..end
-}
-
-fn read_error(error: &dyn StdError) -> StorageError {
-    StorageIOError::read_logs(to_any_error(error)).into()
-}
-
-fn write_error(error: &dyn StdError) -> StorageError {
-    StorageIOError::write_logs(to_any_error(error)).into()
 }

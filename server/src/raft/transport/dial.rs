@@ -12,7 +12,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 /// Allows for an intercontinental round trip and one retransmission.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -28,12 +28,13 @@ pub const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 /// How long after its first occurrence an unknown CA is not logged. At bootstrap, it lasts until the peers have enrolled.
 const ENROLLMENT_GRACE: Duration = Duration::from_secs(5);
 
-/// The kind of traffic on a connection. Separate connections keep snapshots from delaying heartbeats.
+/// The kind of traffic on a connection. Separate connections keep entries and snapshots from delaying heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Entries, heartbeats and votes.
+    /// Entries and votes.
     Log,
-    /// Snapshots, and also heartbeats while the log connection is busy.
+    Heartbeats,
+    /// Snapshots, and the leader's quorum checks.
     Snapshots,
     /// Peer status requests and client requests that are forwarded to the leader.
     Calls,

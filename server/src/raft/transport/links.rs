@@ -1,4 +1,4 @@
-//! The connections to the other servers: two per peer, one for the log and one for snapshots.
+//! The connections to the other servers: one each for the log, heartbeats and snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,11 +12,10 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::dial::{BadAddress, Dial, Purpose};
-use super::in_flight::InFlight;
 use crate::raft::codec;
 use crate::raft::transport::RAFT_MESSAGE_BYTES;
 use crate::raft::transport::route::LocalRoute;
-use crate::raft::types::Peer;
+use crate::raft::types::{Peer, Vote};
 
 /// The connections to all other servers. Clones share them.
 #[derive(Clone, Debug)]
@@ -35,7 +34,7 @@ pub(crate) struct Link {
     pub(crate) peer: Peer,
     pub(crate) log: RaftClient<Channel>,
     pub(crate) snapshots: RaftClient<Channel>,
-    pub(super) in_flight: InFlight,
+    pub(super) heartbeats: RaftClient<Channel>,
     /// The send time of the last request that the peer acknowledged as a follower.
     acked_at: Arc<Mutex<Option<Instant>>>,
     /// The last logged rejection, kept to avoid logging it on every heartbeat.
@@ -65,7 +64,7 @@ impl Links {
             peer: peer.clone(),
             log: client(Purpose::Log)?,
             snapshots: client(Purpose::Snapshots)?,
-            in_flight: InFlight::default(),
+            heartbeats: client(Purpose::Heartbeats)?,
             acked_at: Arc::default(),
             last_rejection: Arc::default(),
         };
@@ -87,13 +86,21 @@ impl Link {
     }
 
     /// Addresses one of openraft's requests to the peer.
-    pub(super) fn request(&self, request: &impl serde::Serialize) -> v1::RaftRequest {
+    pub(super) fn request(&self, request: &impl codec::Encodable) -> v1::RaftRequest {
         v1::RaftRequest { route: Some(self.route()), body: codec::encode(request) }
+    }
+
+    /// Asks the peer to succeed the leader of `vote`. Returns whether it has started an election.
+    pub(crate) async fn request_election(&mut self, vote: &Vote) -> Result<bool, Status> {
+        let request = v1::TimeoutNowRequest { route: Some(self.route()), vote: codec::encode(vote) };
+        Ok(self.log.timeout_now(request).await?.into_inner().campaigning)
     }
 
     /// Records that the peer acknowledged a request that was sent at `sent_at`.
     pub(super) fn record_ack(&self, sent_at: Instant) {
-        *self.acked_at.lock() = Some(sent_at);
+        // A heartbeat can overtake a request with entries.
+        let mut acked_at = self.acked_at.lock();
+        *acked_at = (*acked_at).max(Some(sent_at));
     }
 
     /// Logs a rejection by the peer, unless it repeats the previous one. Connection failures are not logged

@@ -4,7 +4,6 @@
 
 pub(super) mod auth;
 pub(super) mod dial;
-mod in_flight;
 pub(super) mod links;
 pub(super) mod route;
 pub(super) mod service;
@@ -12,29 +11,32 @@ pub(super) mod service;
 use std::future::Future;
 use std::time::Duration;
 
-use openraft::error::{
-    Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::OptionalSend;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, Snapshot};
 use proto::wire::v1;
-use serde::de::DeserializeOwned;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::{Response, Status};
 
 use self::dial::BadAddress;
 use self::links::{Link, Links};
-use crate::raft::codec::{self, DecodeError};
+use crate::errors::causes;
+use crate::raft::codec::{self, DecodeError, Encodable};
+use crate::raft::error::to_io_error;
 use crate::raft::fsm::Fsm;
-use crate::raft::fsm::applier::to_any_error;
 use crate::raft::storage::RECORD_BYTES_MAX;
-use crate::raft::types::{Peer, TypeConfig, Vote};
+use crate::raft::storage::writer::Writer;
+use crate::raft::types::{AppendResponse, Peer, Snapshot, SnapshotFile, TypeConfig, Vote};
 
 /// The largest message between servers: one record and its envelope.
 const RAFT_MESSAGE_BYTES: usize = RECORD_BYTES_MAX + (64 << 10);
+
+/// Long enough for 256 KiB at 200 kbit/s. openraft itself never cancels a call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
@@ -46,74 +48,118 @@ const BACKOFF_MAX: Duration = Duration::from_millis(400);
 /// never sent, and the first leader is elected normally.
 const BOOTSTRAP_TERM: u64 = 1;
 
-pub(crate) struct Network(pub(crate) Links);
+pub(crate) struct Network {
+    pub(crate) links: Links,
+    pub(crate) heartbeats: Heartbeats,
+}
 
-/// The link to one server, or the error that its address is invalid.
-pub(crate) struct Connection(Result<Link, BadAddress>);
+/// Sends the leader's heartbeats.
+#[derive(Clone)]
+pub(crate) struct Heartbeats {
+    pub(crate) writer: Writer,
+    pub(crate) timeout: Duration,
+}
 
-type RpcError = RPCError<u64, Peer, RaftError<u64>>;
-
-impl Connection {
-    fn link(&mut self) -> Result<&mut Link, Unreachable> {
-        self.0.as_mut().map_err(|error| Unreachable::new(error))
+impl Heartbeats {
+    /// Waits until the local log store responds, and then sends the heartbeat. A leader whose disk hangs cannot
+    /// commit anything, and its heartbeats would keep the followers from replacing it.
+    async fn send(&self, link: &mut Link, request: v1::RaftRequest) -> Result<AppendResponse, CallError> {
+        self.writer.state().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        await_response(self.timeout, link.heartbeats.append(request)).await
     }
 }
+
+/// The client of one openraft task for one server.
+pub(crate) struct Connection {
+    link: Result<Link, BadAddress>,
+    /// Set if the task sends only heartbeats.
+    heartbeats: Option<Heartbeats>,
+}
+
+type RpcError<M> = RPCError<TypeConfig<M>>;
 
 impl<M: Fsm> RaftNetworkFactory<TypeConfig<M>> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, peer: &Peer) -> Connection {
-        Connection(self.0.get(target, peer))
+        Connection { link: self.links.get(target, peer), heartbeats: None }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> Connection {
+        Connection { link: self.links.get(target, peer), heartbeats: Some(self.heartbeats.clone()) }
     }
 }
 
-impl<M: Fsm> RaftNetwork<TypeConfig<M>> for Connection {
+impl<M: Fsm> RaftNetworkV2<TypeConfig<M>> for Connection {
+    type SnapshotData = SnapshotFile;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig<M>>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
-        let link = self.link()?;
+    ) -> Result<AppendResult<TypeConfig<M>>, RpcError<M>> {
+        let link = self.link.as_mut().map_err(|error| Unreachable::new(error))?;
+        let message = link.request(&request);
         let sent_at = Instant::now();
-        let result = match request.entries.last().map(|entry| entry.log_id) {
-            Some(last) => link.in_flight.send(link, &request, last).await,
-            // A request without entries confirms current leadership, so it cannot reuse an earlier call's
-            // response.
-            None => {
-                let request = link.request(&request);
-                decode_response(link.log.append(request).await)
-            }
+        let response = match &self.heartbeats {
+            Some(heartbeats) => heartbeats.send(link, message).await,
+            None => await_response(CALL_TIMEOUT, link.log.append(message)).await,
         };
-        let response = result.map_err(|error| error.into_rpc_error(link))?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            link.record_ack(sent_at);
-        }
-        Ok(response)
+
+        let result = match response.map_err(|error| error.into_rpc_error(link))? {
+            AppendResponse::Success => Ok(request.last_log_id()),
+            AppendResponse::Conflict => match request.prev_log_id {
+                Some(log_id) => Err(AppendError::Conflict { log_id, hint: None }),
+                None => return Err(CallError::ImpossibleConflict.into_rpc_error(link)),
+            },
+            AppendResponse::HigherVote(vote) => return Ok(Err(AppendError::HigherVote(vote))),
+        };
+        link.record_ack(sent_at);
+        Ok(result)
     }
 
-    async fn vote(&mut self, request: VoteRequest<u64>, _: RPCOption) -> Result<VoteResponse<u64>, RpcError> {
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig<M>>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig<M>>, RpcError<M>> {
         if request.vote.leader_id.term == BOOTSTRAP_TERM {
             return Ok(VoteResponse::new(request.vote, None, false));
         }
-        let link = self.link()?;
+
+        let link = self.link.as_mut().map_err(|error| Unreachable::new(error))?;
         let request = link.request(&request);
-        decode_response(link.log.vote(request).await).map_err(|error| error.into_rpc_error(link))
+        await_response(CALL_TIMEOUT, link.log.vote(request)).await.map_err(|error| error.into_rpc_error(link))
+    }
+
+    /// openraft calls this for every voter after the leader has removed itself from the cluster.
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig<M>>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig<M>>, RpcError<M>> {
+        let link = self.link.as_mut().map_err(|error| Unreachable::new(error))?;
+        if link.target == *request.to_node_id() {
+            // If the request fails, the voters elect a leader after their election timeout.
+            timeout(CALL_TIMEOUT, link.request_election(request.from_leader())).await.ok();
+        }
+        Ok(Ok(()))
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<TypeConfig<M>>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig<M>, Fatal<u64>>> {
-        let link = self.link()?.clone();
+    ) -> Result<SnapshotResponse<TypeConfig<M>>, StreamingError<TypeConfig<M>>> {
+        let link = self.link.as_ref().map_err(Unreachable::new)?;
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = crate::raft::snapshot::send::send(&link, vote, &snapshot.meta, &snapshot.snapshot) => match sent {
+            sent = crate::raft::snapshot::send::send(link, vote, &snapshot.meta, &snapshot.snapshot) => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
-                    let reason = to_any_error(&error).to_string();
+                    let reason = causes(&error);
                     tracing::warn!(peer = link.peer.name, reason, "cannot send a snapshot");
                     Err(StreamingError::Unreachable(Unreachable::new(&error)))
                 }
@@ -121,14 +167,17 @@ impl<M: Fsm> RaftNetwork<TypeConfig<M>> for Connection {
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(backoff_delays())
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(backoff_delays()))
     }
 }
 
-fn decode_response<T: DeserializeOwned>(
-    result: Result<Response<v1::RaftResponse>, Status>,
+async fn await_response<T: Encodable>(
+    time_limit: Duration,
+    call: impl Future<Output = Result<Response<v1::RaftResponse>, Status>>,
 ) -> Result<T, CallError> {
+    let result = timeout(time_limit, call).await;
+    let result = result.map_err(|_| Status::deadline_exceeded("the server did not respond in time"))?;
     Ok(codec::decode(&result?.get_ref().body)?)
 }
 
@@ -144,16 +193,18 @@ enum CallError {
     Transport(#[from] Status),
     #[error(transparent)]
     Decode(#[from] DecodeError),
+    #[error("the follower reported a conflict before the first entry of the log")]
+    ImpossibleConflict,
 }
 
 impl CallError {
-    fn into_rpc_error(self, link: &Link) -> RpcError {
+    fn into_rpc_error<M: Fsm>(self, link: &Link) -> RpcError<M> {
         match self {
             CallError::Transport(status) => {
                 link.log_rejection(&status);
                 RPCError::Unreachable(Unreachable::new(&status))
             }
-            CallError::Decode(error) => RPCError::Network(NetworkError::new(&to_any_error(&error))),
+            error => RPCError::Network(NetworkError::new(&to_io_error(error))),
         }
     }
 }

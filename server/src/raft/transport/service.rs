@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use openraft::Snapshot;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest};
 use proto::wire::v1;
 use proto::wire::v1::raft_server::RaftServer;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::errors::causes;
 use crate::raft::codec;
-use crate::raft::election::Elections;
+use crate::raft::election::{Elections, is_leader_vote};
 use crate::raft::fsm::Fsm;
-use crate::raft::fsm::applier::to_any_error;
 use crate::raft::snapshot::Snapshots;
 use crate::raft::snapshot::receive::{Incoming, ReceiveError};
 use crate::raft::transport::RAFT_MESSAGE_BYTES;
 use crate::raft::transport::route::LocalRoute;
-use crate::raft::types::{SnapshotFile, SnapshotMeta, TypeConfig, Vote};
+use crate::raft::types::{AppendResponse, Snapshot, SnapshotFile, SnapshotMeta, TypeConfig, Vote};
 
 /// The Raft gRPC service. It does no authentication, so the caller must restrict it to servers.
 pub struct Service<M: Fsm> {
@@ -48,16 +48,16 @@ impl<M: Fsm> Service<M> {
         // A starting server sends no cluster id for a moment, and it may date from before a recovery.
         let is_unchecked = self.own.cluster.get().is_some() && route.is_some_and(|route| route.cluster == 0);
         let metrics = self.elections.raft.server_metrics();
-        if is_unchecked && metrics.borrow().membership_config.membership().get_node(&from).is_none() {
+        if is_unchecked && metrics.borrow_watched().membership_config.membership().get_node(&from).is_none() {
             return Err(Status::unavailable("the sender has no cluster id and is not a member"));
         }
         Ok(from)
     }
 
-    /// Returns the latest known vote. Reads it from the metrics, because openraft's main task may be blocked
+    /// Returns the latest durable vote. Reads it from the metrics, because openraft's main task may be blocked
     /// on the disk.
     fn current_vote(&self) -> Vote {
-        self.elections.raft.server_metrics().borrow().vote
+        self.elections.raft.server_metrics().borrow_watched().vote
     }
 
     /// Records contact with the leader of `vote`, unless a newer vote is known.
@@ -71,7 +71,7 @@ impl<M: Fsm> Service<M> {
         let received = self.incoming.finish(id).await.map_err(receive_status)?;
         // The next transfer starts a new file, whether or not this installation succeeds.
         let (meta, vote, path) = (received.meta.clone(), received.vote, received.path.clone());
-        let snapshot = Snapshot { meta, snapshot: Box::new(SnapshotFile { path }) };
+        let snapshot = Snapshot { meta, snapshot: SnapshotFile { path } };
         let installed = self.elections.raft.install_full_snapshot(vote, snapshot).await;
         let installed = installed.map_err(|fatal| stopping(&fatal))?;
         self.record_leader_contact(&vote);
@@ -86,11 +86,20 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
         self.accept(request.route.as_ref())?;
         let request: AppendEntriesRequest<TypeConfig<M>> = decode(&request.body)?;
         let vote = request.vote;
+        let last_sent = request.last_log_id();
+
         // Record the contact before appending as well, so that a slow local disk does not trigger an
         // election.
         self.record_leader_contact(&vote);
-        let response = self.elections.raft.append_entries(request).await.map_err(|error| stopping(&error))?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        let result = self.elections.raft.append_entries(request).await.map_err(|error| stopping(&error))?;
+        let response = match result {
+            Ok(matched) if matched == last_sent => AppendResponse::Success,
+            Ok(_) => return Err(Status::internal("only some of the entries were appended")),
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        };
+
+        if !matches!(response, AppendResponse::HigherVote(_)) {
             self.elections.contact.record_contact();
         }
         Ok(Response::new(v1::RaftResponse { body: codec::encode(&response) }))
@@ -129,15 +138,14 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
         let vote: Vote = decode(&request.vote)?;
         let meta: SnapshotMeta = decode(&request.meta)?;
         let current_vote = self.current_vote();
-        let applied = self.elections.raft.data_metrics().borrow().last_applied;
+        let applied = self.elections.raft.data_metrics().borrow_watched().last_applied;
         let already_applied = meta.last_log_id <= applied;
         let own_vote = codec::encode(&current_vote);
         let mut begun = v1::BeginSnapshotResponse { vote: own_vote, already_applied, ..Default::default() };
         if already_applied || current_vote > vote {
             return Ok(Response::new(begun));
         }
-        let transfer =
-            self.incoming.begin(request.meta, meta, vote, request.bytes).await.map_err(receive_status)?;
+        let transfer = self.incoming.begin(meta, vote, request.bytes).await.map_err(receive_status)?;
         (begun.transfer, begun.offset) = transfer;
         Ok(Response::new(begun))
     }
@@ -172,19 +180,21 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
         let request = request.into_inner();
         let from = self.accept(request.route.as_ref())?;
         let vote: Vote = decode(&request.vote)?;
-        let campaigning =
-            vote == self.current_vote() && vote == Vote::new_committed(vote.leader_id.term, from);
-        if campaigning {
-            let elections = self.elections.clone();
-            tokio::spawn(async move { elections.accept_transfer(from).await });
+        if !is_leader_vote(&vote, from) {
+            return Ok(Response::new(v1::TimeoutNowResponse { campaigning: false }));
         }
+
+        // openraft refuses unless this server follows the leader of `vote`.
+        let transfer = TransferLeaderRequest::new(vote, self.own.id, None);
+        let accepted = self.elections.raft.handle_transfer_leader(transfer).await;
+        let campaigning = accepted.map_err(|fatal| stopping(&fatal))?.is_ok();
         Ok(Response::new(v1::TimeoutNowResponse { campaigning }))
     }
 }
 
-fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
+fn decode<T: codec::Encodable>(bytes: &[u8]) -> Result<T, Status> {
     codec::decode(bytes).map_err(|error| {
-        Status::failed_precondition(format!("cannot decode the message: {}", to_any_error(&error)))
+        Status::failed_precondition(format!("cannot decode the message: {}", causes(&error)))
     })
 }
 
@@ -194,7 +204,7 @@ fn stopping(error: &(dyn std::error::Error + 'static)) -> Status {
 }
 
 fn receive_status(error: ReceiveError) -> Status {
-    let message = to_any_error(&error).to_string();
+    let message = causes(&error);
     match error {
         ReceiveError::Superseded | ReceiveError::Busy | ReceiveError::Gap { .. } => Status::aborted(message),
         ReceiveError::Damaged(_) => Status::data_loss(message),

@@ -1,3 +1,5 @@
+use std::sync::atomic::Ordering::SeqCst;
+
 use super::*;
 use crate::raft::ReadError;
 
@@ -108,4 +110,32 @@ async fn leader_resumes_when_followers_respond_again() {
         sleep(TIMINGS.heartbeat / 3).await;
     }
     cluster.add(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_wait_in_order_while_the_lease_has_expired() {
+    let cluster = TestCluster::formed().await;
+    let leader = cluster.leader().await;
+    let handle = &cluster.servers[&leader].handle;
+    let hold_acks = |is_held| {
+        for follower in cluster.others(leader) {
+            cluster.network.link(leader, follower).holds_acks.store(is_held, SeqCst);
+        }
+    };
+    hold_acks(true);
+    sleep(TIMINGS.election_min).await;
+    let end_of_log = handle.metrics().last_log;
+
+    let second = async {
+        sleep(TIMINGS.heartbeat).await;
+        handle.propose(add(2)).await
+    };
+    let release = async {
+        sleep(TIMINGS.heartbeat * 2).await;
+        assert_eq!(handle.metrics().last_log, end_of_log, "openraft refuses the writes");
+        hold_acks(false);
+    };
+    let (first, second, ()) = tokio::join!(handle.propose(add(1)), second, release);
+    assert_eq!(first, Ok(Ok(1)));
+    assert_eq!(second, Ok(Ok(3)));
 }

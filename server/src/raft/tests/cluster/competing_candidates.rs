@@ -64,10 +64,11 @@ async fn replaced_leader_does_not_resume_after_partition() {
     cluster.set_cut_off(old, true);
     cluster.wait_for("the old leader detects the partition", |_| is_cut_off()).await;
     cluster.leader().await;
-    // Let its pre-vote requests through, but stall the log connection, whose rejections would reveal the new
-    // term.
+    // Let its pre-vote requests through, but stall its entries and heartbeats, whose rejections would reveal
+    // the new term.
     for link in cluster.others(old).into_iter().map(|other| cluster.network.link(old, other)) {
         link.log_rate.store(1, SeqCst);
+        link.heartbeat_rate.store(1, SeqCst);
         link.is_cut.store(false, SeqCst);
     }
     cluster.wait_for("the old leader gets responses", |_| !is_cut_off()).await;

@@ -6,6 +6,7 @@ use super::*;
 use crate::raft::MembershipError;
 use crate::raft::codec;
 use crate::raft::election::TRANSFER_TIMEOUT;
+use crate::raft::types::{LogId, TypeConfig, Vote};
 
 /// Acknowledged writes reach all servers, and repeated bootstrap calls form only one cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,8 +142,8 @@ async fn a_message_for_another_server_or_cluster_is_refused() {
     cluster.servers[&1].cluster.set(0xc1);
     let route = v1::Route { wire: 1, min_wire: 1, cluster: 0xc1, from: 2, to: 1 };
     let mut client = RaftClient::connect(format!("http://{}", cluster.addrs[&1])).await.unwrap();
-    let body = codec::encode(&openraft::raft::VoteRequest::new(openraft::Vote::new(99, 2u64), None));
-    let last_log = codec::encode(&None::<openraft::LogId<u64>>);
+    let body = codec::encode(&openraft::raft::VoteRequest::<TypeConfig<Adder>>::new(Vote::new(99, 2), None));
+    let last_log = codec::encode(&None::<LogId>);
     let misdirected = [
         (v1::Route { to: 9, ..route }, "this server is 1, the message is meant for 9"),
         (
@@ -161,4 +162,42 @@ async fn a_message_for_another_server_or_cluster_is_refused() {
     let request = v1::PreVoteRequest { route: Some(route), last_log };
     let response = client.pre_vote(request).await.unwrap().into_inner().result();
     assert_eq!(response, v1::RaftPreVoteResult::LeaderAlive, "a correctly addressed request is answered");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_a_hung_disk_is_replaced() {
+    let cluster = TestCluster::formed().await;
+    let old = cluster.leader().await;
+
+    let stall = cluster.servers[&old].handle.stall_disk().await;
+    cluster
+        .wait_for("the other servers elect a leader", |cluster| {
+            cluster.others(old).iter().any(|id| cluster.servers[id].is_leader())
+        })
+        .await;
+    cluster.add(1).await;
+
+    drop(stall);
+    cluster.wait_for_total(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_leader_does_not_depose_its_successor() {
+    let mut cluster = TestCluster::formed().await;
+    // Within one term, only a candidate with a higher id could depose the leader.
+    loop {
+        match cluster.leader().await {
+            3 => break,
+            other => cluster.servers[&other].handle.transfer_leadership_to(&[3].into()).await,
+        }
+    }
+    cluster.kill(3);
+    cluster.add(1).await;
+    let successor = cluster.leader().await;
+    let term = cluster.servers[&successor].handle.metrics().term;
+
+    cluster.start(3).await;
+    cluster.wait_for_total(1).await;
+    assert_eq!(cluster.leader().await, successor);
+    assert_eq!(cluster.servers[&successor].handle.metrics().term, term);
 }

@@ -16,6 +16,7 @@ use tonic::{Code, Status};
 
 use super::*;
 use crate::raft::require_role;
+use crate::raft::types::{LogId, TypeConfig, Vote};
 use crate::raft::{Dial, PlainDialer, Purpose, TlsDialer, codec};
 
 /// A TLS connection and the identity of its peer.
@@ -136,7 +137,8 @@ impl TlsCluster {
     /// Sends server 1 a vote request that only authentication can reject, and returns the error.
     async fn request_vote(&self, dial: &dyn Dial) -> Status {
         let route = v1::Route { wire: 1, min_wire: 1, cluster: 0, from: 2, to: 1 };
-        let body = codec::encode(&openraft::raft::VoteRequest::new(openraft::Vote::new(99, 2u64), None));
+        let body =
+            codec::encode(&openraft::raft::VoteRequest::<TypeConfig<Adder>>::new(Vote::new(99, 2), None));
         let request = v1::RaftRequest { route: Some(route), body };
         let channel = dial.dial_server(1, self.addr(1), Purpose::Log).unwrap();
         RaftClient::new(channel).vote(request).await.unwrap_err()
@@ -181,8 +183,7 @@ async fn dialing_the_wrong_server_fails() {
     let other = Ca::create("c2").unwrap();
     let ours = TlsDialer::new(credentials(&cluster.ca, Role::Server, "s2", 2));
     let theirs = TlsDialer::new(credentials(&other, Role::Server, "s2", 2));
-    let request =
-        || v1::PreVoteRequest { route: None, last_log: codec::encode(&None::<openraft::LogId<u64>>) };
+    let request = || v1::PreVoteRequest { route: None, last_log: codec::encode(&None::<LogId>) };
     for (dial, id) in [(&ours, 3), (&theirs, 1)] {
         let channel = dial.dial_server(id, cluster.addr(1), Purpose::Log).unwrap();
         let rejected = RaftClient::new(channel).pre_vote(request()).await.unwrap_err();

@@ -27,8 +27,12 @@ pub(super) struct FaultyLink {
     pub(super) is_cut: AtomicBool,
     /// Whether responses are held back.
     pub(super) holds_responses: AtomicBool,
+    /// Like `holds_responses`, but quorum checks still get their responses.
+    pub(super) holds_acks: AtomicBool,
     /// Rate limit of the log connection in bytes per second, or 0 for none.
     pub(super) log_rate: AtomicU64,
+    /// The same limit for the heartbeat connection.
+    pub(super) heartbeat_rate: AtomicU64,
     /// Bytes sent over the snapshot connection.
     pub(super) snapshot_bytes: AtomicU64,
     /// The snapshot connection breaks once, when `snapshot_bytes` reaches this value.
@@ -40,7 +44,9 @@ impl Default for FaultyLink {
         Self {
             is_cut: AtomicBool::default(),
             holds_responses: AtomicBool::default(),
+            holds_acks: AtomicBool::default(),
             log_rate: AtomicU64::default(),
+            heartbeat_rate: AtomicU64::default(),
             snapshot_bytes: AtomicU64::default(),
             breaks_at: AtomicU64::new(u64::MAX),
         }
@@ -127,7 +133,8 @@ impl AsyncRead for FaultyStream {
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.link.check()?;
-        while self.link.holds_responses.load(SeqCst) {
+        let carries_acks = matches!(self.purpose, Purpose::Log | Purpose::Heartbeats);
+        while self.link.holds_responses.load(SeqCst) || (carries_acks && self.link.holds_acks.load(SeqCst)) {
             ready!(self.pause.as_mut().poll(context));
             self.pause.as_mut().reset(Instant::now() + Duration::from_millis(1));
         }
@@ -149,7 +156,11 @@ impl AsyncWrite for FaultyStream {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
         }
-        let rate = if self.purpose == Purpose::Log { self.link.log_rate.load(SeqCst) } else { 0 };
+        let rate = match self.purpose {
+            Purpose::Log => self.link.log_rate.load(SeqCst),
+            Purpose::Heartbeats => self.link.heartbeat_rate.load(SeqCst),
+            Purpose::Snapshots | Purpose::Calls => 0,
+        };
         if rate > 0 {
             ready!(self.pause.as_mut().poll(context));
         }

@@ -47,9 +47,9 @@ async fn read_requires_a_quorum() {
     assert!(matches!(cluster.servers[&old].handle.read_index().await, Err(ReadError::NotLeader { .. })));
 }
 
-/// A killed leader that resumes without an election serves no reads until it has applied all writes that it
-/// had acknowledged. Small heartbeats confirm its leadership early, but it learns the commit index only after
-/// replicating its last entry again.
+/// A killed leader that is reelected at its restart serves no reads until it has applied all writes that it had
+/// acknowledged. Small heartbeats confirm its leadership early, but it learns the commit index only after
+/// replicating its log again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resumed_leader_serves_reads_only_after_catching_up() {
     let mut cluster = TestCluster::formed().await;
