@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::pin::pin;
 use std::sync::Arc;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -233,6 +233,10 @@ async fn try_leader(
     mode: Mode,
     request: &mut Request,
 ) -> Result<Option<Response>, Error> {
+    if mode == Mode::LeaderRead && request.method() == Method::GET && request.body().is_end_stream() {
+        return read_from_leader(context, credential, request).await;
+    }
+
     let destination = forward::destination(context, mode, request.headers()).await;
     if mode != Mode::PreferLeader {
         let Some(leader) = destination? else { return Ok(None) };
@@ -241,10 +245,7 @@ async fn try_leader(
     match destination {
         Ok(None) => return Ok(None),
         Ok(Some(leader)) => {
-            let (parts, _) = std::mem::take(request).into_parts();
-            *request = Request::from_parts(parts.clone(), Body::empty());
-            let response =
-                forward::to_leader(context, credential, &leader, Request::from_parts(parts, Body::empty()));
+            let response = forward::to_leader(context, credential, &leader, copy_without_body(request));
             if let Some(response) =
                 response.await.ok().filter(|it| it.status() != StatusCode::MISDIRECTED_REQUEST)
             {
@@ -259,6 +260,32 @@ async fn try_leader(
     }
     request.extensions_mut().insert(ui::Stale);
     Ok(None)
+}
+
+/// Like [`try_leader`], and asks the next leader if one fails. A pipeline that waits for a deployment must survive an
+/// election.
+async fn read_from_leader(
+    context: &Context,
+    credential: &Credential,
+    request: &mut Request,
+) -> Result<Option<Response>, Error> {
+    while let Some(leader) = forward::destination(context, Mode::LeaderRead, request.headers()).await? {
+        let error = match forward::to_leader(context, credential, &leader, copy_without_body(request)).await {
+            Ok(response) => return Ok(Some(response)),
+            Err(error) => error,
+        };
+        if !forward::is_replaced(context, &leader).await {
+            return Err(Error::new(error.kind, error.message).hint("retry, or run `minijob server members`"));
+        }
+    }
+    Ok(None)
+}
+
+/// Discards the body of a request, and returns a copy of the rest.
+fn copy_without_body(request: &mut Request) -> Request {
+    let (parts, _) = std::mem::take(request).into_parts();
+    *request = Request::from_parts(parts.clone(), Body::empty());
+    Request::from_parts(parts, Body::empty())
 }
 
 fn admit(gate: Option<&Arc<Gate>>, budget: &Budget, owner: &Owner) -> Result<(), Error> {

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use proto::api::Mode;
 use proto::error::Error;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
@@ -88,16 +88,18 @@ pub(super) fn decode_credential(value: &HeaderValue) -> Result<Credential, Error
 pub(super) fn take_stale(request: &mut Request) {
     let uri = request.uri();
     let Some(query) = uri.query().filter(|query| query.contains("stale")) else { return };
-    let is_stale_param = |part: &&str| matches!(*part, "stale" | "stale=true");
+    let is_stale_param = |part: &&str| matches!(*part, "stale" | "stale=true" | "stale=false");
     if !query.split('&').any(|part| is_stale_param(&part)) {
         return;
     }
+    let value = if query.split('&').any(|part| part == "stale=false") { "false" } else { "true" };
+
     let rest: Vec<&str> = query.split('&').filter(|part| !is_stale_param(part)).collect();
     let path =
         if rest.is_empty() { uri.path().to_owned() } else { format!("{}?{}", uri.path(), rest.join("&")) };
     if let Ok(uri) = Uri::try_from(path) {
         *request.uri_mut() = uri;
-        request.headers_mut().insert(STALE, HeaderValue::from_static("true"));
+        request.headers_mut().insert(STALE, HeaderValue::from_static(value));
     }
 }
 
@@ -181,13 +183,24 @@ pub(super) async fn to_leader(
     }
 }
 
+/// Returns whether another server takes over from the leader at `addr` within the time of an election.
+pub(super) async fn is_replaced(context: &Context, addr: &str) -> bool {
+    let mut leadership = context.cluster.leadership();
+    let replaced = leadership.wait_for(|now| now.is_cut_off || has_other_leader(now, addr));
+    matches!(timeout(LEADER_TIMEOUT, replaced).await, Ok(Ok(now)) if !now.is_cut_off)
+}
+
+fn has_other_leader(leadership: &Leadership, addr: &str) -> bool {
+    leadership.is_leader || leadership.leader.as_ref().is_some_and(|leader| leader != addr)
+}
+
 /// Returns when no response can be expected from the leader at `addr`: shortly after another server becomes
 /// the leader, when this server is cut off, or when there has been no leader for longer than an election
 /// takes.
 async fn leader_lost(mut leadership: watch::Receiver<Leadership>, addr: &str) {
     loop {
         let now = leadership.borrow_and_update().clone();
-        if now.is_leader || now.leader.is_some_and(|leader| leader != addr) {
+        if has_other_leader(&now, addr) {
             return sleep(OLD_LEADER_GRACE).await;
         }
         if now.is_cut_off {
@@ -238,7 +251,6 @@ mod tests {
     use std::time::Duration;
 
     use http::Method;
-    use tokio::time::timeout;
 
     use super::*;
 

@@ -85,3 +85,26 @@ fn agents_find_new_leader_despite_second_dead_server() {
     let now = cluster.task_pids();
     assert!(untouched.iter().all(|pid| now.contains(pid)), "{untouched:?}, and now {now:?}");
 }
+
+#[test]
+fn http_request_waits_for_a_deployment_through_an_election() {
+    let mut cluster = Cluster::start_three();
+    let leader = cluster.leader();
+    let follower = cluster.hosts[cluster.others(leader)[0]].address();
+    cluster.submit("name: web\ncommand: /bin/sleep\nargs: ['999']\ndepends_on: [{job: db}]");
+
+    let script = format!(
+        r#"curl -sS --cacert "$MINIJOB_CA_FILE" -H "Authorization: Bearer $MINIJOB_TOKEN" \
+           'https://{follower}:4650/v1/jobs/web/deployment?wait=90s'"#
+    );
+    let mut curl = cluster.net.admin_netns().enter(std::process::Command::new("sh").args(["-c", &script]));
+    curl.envs(cluster.environment());
+    let waiting = std::thread::spawn(move || curl.output().expect("a shell"));
+
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    cluster.stop_server(leader, nix::sys::signal::Signal::SIGKILL);
+    cluster.serve("db", 1);
+
+    let output = support::command::CommandOutput::from(waiting.join().expect("no panic"));
+    assert_eq!(output.json()["status"], "successful", "{output:?}");
+}
