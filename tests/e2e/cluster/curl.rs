@@ -40,6 +40,11 @@ fn two_requests_deploy_a_job_and_return_the_outcome() {
     assert!(first["failure"]["message"].to_string().contains("/no/such"), "{first}");
 
     assert_eq!(deploy(&cluster, "/bin/sleep")["status"], "successful");
+    let status = curl(&cluster, "jobs/app", None);
+    let id = support::cluster::live(&status).next().and_then(|alloc| alloc["id"].as_str()).expect("it runs");
+    let elsewhere = curl(&cluster, &format!("allocs/{id}/restart?namespace=staging"), Some(json!({})));
+    assert_eq!(elsewhere["kind"], "not_found", "{elsewhere}");
+
     assert_eq!(deploy(&cluster, "/bin/false")["status"], "rolled_back");
 
     let refused = curl(&cluster, "jobs/app/deployment?wait=2h", None);

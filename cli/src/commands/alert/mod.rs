@@ -166,7 +166,9 @@ fn acknowledge(alert: u64, global: &Global) -> Result<Exit, Failure> {
 }
 
 fn mute(target: &str, time: Option<Duration>, global: &Global) -> Result<Exit, Failure> {
-    let (namespace, name) = global.qualify(target);
+    // Only a job has a namespace, so none is sent unless the user has selected one.
+    let (namespace, name) =
+        target.split_once('/').unwrap_or((global.namespace().unwrap_or_default(), target));
     let duration = time.filter(|time| !time.is_zero()).map(show_duration);
     let request = MuteAlerts { target: name.to_owned(), namespace: namespace.to_owned(), duration };
     let result = api_client::send(global, &request)?;

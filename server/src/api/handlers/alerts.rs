@@ -219,7 +219,7 @@ impl Handler for AcknowledgeAlert {
 /// selects a node even if a job has the same name.
 ///
 /// # Errors
-/// `invalid` if `duration` exceeds a year.
+/// `invalid` if `duration` exceeds a year, or if a mute of a node or of everything has a namespace.
 impl Handler for MuteAlerts {
     async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
         let time = self.duration.as_deref().map(parse_duration).transpose();
@@ -251,6 +251,13 @@ impl Handler for MuteAlerts {
             };
             conditions::subject_of_job(&found.map_err(suggest_wildcard)?.key)
         };
+
+        if time.is_some() && !self.namespace.is_empty() && !matches!(subject, AlertSubject::Job(_)) {
+            let message =
+                format!("a mute of `{target}` applies to all namespaces, not only to `{}`", self.namespace);
+            return Err(Error::invalid(message).hint("omit the namespace, or mute its jobs by name"));
+        }
+
         let until = time.map(|time| call.cluster.now().plus(time));
         let mute = AlertChange::Mute { subject, until, by: None };
         call.write(Kind::ChangeAlerts(Box::new(mute))).await

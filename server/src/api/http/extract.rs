@@ -3,7 +3,6 @@
 
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
-use axum::response::{IntoResponse as _, Response};
 use http::request::Parts;
 use http::{Method, Uri};
 use proto::api::Operation;
@@ -18,11 +17,11 @@ use crate::api::handlers::parse_request_id;
 pub(crate) struct Decoded<O>(pub(super) O, pub(super) RequestId);
 
 impl<S: Send + Sync, O: Operation> FromRequest<S> for Decoded<O> {
-    type Rejection = Response;
+    type Rejection = HttpError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
+    async fn from_request(request: Request, state: &S) -> Result<Self, HttpError> {
         let input = Input::from_request(request, state).await?;
-        input.decode().map_err(|error| HttpError(error).into_response())
+        Ok(input.decode()?)
     }
 }
 
@@ -34,20 +33,26 @@ pub(crate) struct Input {
 }
 
 impl<S: Send + Sync> FromRequest<S> for Input {
-    type Rejection = Response;
+    type Rejection = HttpError;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
-        let reject = |error| HttpError(error).into_response();
+    async fn from_request(request: Request, state: &S) -> Result<Self, HttpError> {
         let (mut parts, body) = request.into_parts();
-        let Path(path) =
-            Path::from_request_parts(&mut parts, state).await.map_err(|it| it.into_response())?;
+        let Path(path) = Path::from_request_parts(&mut parts, state)
+            .await
+            .map_err(|rejection| Error::invalid(rejection.body_text()))?;
         let uri = parts.uri.clone();
+
+        // An unset variable in a script must not direct a write to the default namespace.
+        let mut parameters = uri.query().unwrap_or_default().split('&');
+        if parts.method != Method::GET && parameters.any(|parameter| parameter == "namespace=") {
+            return Err(Error::invalid("`namespace` is empty").hint("name a namespace, or omit it").into());
+        }
 
         let mut request = Request::from_parts(parts, body);
         if request.method() != Method::POST {
-            refuse_body(std::mem::take(&mut request)).await.map_err(reject)?;
+            refuse_body(std::mem::take(&mut request)).await?;
         }
-        Ok(Self { path, uri, body: read_body(request).await.map_err(reject)? })
+        Ok(Self { path, uri, body: read_body(request).await? })
     }
 }
 
@@ -116,5 +121,9 @@ async fn read_body(request: Request) -> Result<Bytes, Error> {
 fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
     // Many writes need no body, so treat an empty body as an empty object.
     let text = if body.is_empty() { b"{}" } else { body };
+    // serde would take a list as the values of the fields in their order.
+    if !text.trim_ascii_start().starts_with(b"{") {
+        return Err(Error::invalid("invalid request body: expected a JSON object"));
+    }
     serde_json::from_slice(text).map_err(|error| Error::invalid(format!("invalid request body: {error}")))
 }

@@ -282,3 +282,19 @@ async fn namespace_and_variables_of_a_submission_are_honored_or_refused() {
     assert_eq!(rig.request("GET /v1/jobs/web").await.status, 404);
     assert!(rig.request("GET /v1/jobs/web/export?namespace=staging").await.body.contains("chosen"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn input_that_would_have_another_effect_than_it_states_is_refused() {
+    let rig = Rig::leading().await;
+    for (path, body, reason) in [
+        ("/v1/mutes", json!({"target": "*", "for": "1h", "namespace": "staging"}), "all namespaces"),
+        ("/v1/jobs?namespace=", json!({"job_file": WEB}), "`namespace` is empty"),
+        ("/v1/jobs/web/scale", json!(["web", 0, null]), "expected a JSON object"),
+        ("/v1/jobs/%ff/scale", json!({"count": 0}), "UTF-8"),
+    ] {
+        let response = rig.post(path, &body).await;
+        assert!(response.json()["kind"] == "invalid" && response.body.contains(reason), "{response:?}");
+    }
+
+    assert_eq!(rig.request("GET /v1/jobs?stale=false").await.status, 200);
+}

@@ -91,6 +91,20 @@ pub fn nearest<'n>(text: &str, names: impl Iterator<Item = &'n str>) -> Option<&
 /// `invalid` if `text` is empty or an ambiguous prefix, with the candidates as details. `not_found` if
 /// nothing matches.
 pub fn target(state: &State, caller: &Caller, namespace: &str, text: &str) -> Result<Target, Error> {
+    let target = find_target(state, caller, namespace, text)?;
+
+    // The CLI sends `default` unless its user has selected a namespace, and an ID must work then.
+    if let Target::Alloc(id) = &target
+        && let Some(alloc) = state.allocs.get(*id)
+        && !["", proto::model::DEFAULT_NAMESPACE, &alloc.job.namespace].contains(&namespace)
+    {
+        let error = Error::not_found(format!("namespace `{namespace}` has no allocation `{text}`"));
+        return Err(error.hint(format!("it belongs to namespace `{}`", alloc.job.namespace)));
+    }
+    Ok(target)
+}
+
+fn find_target(state: &State, caller: &Caller, namespace: &str, text: &str) -> Result<Target, Error> {
     // An allocation ID needs no namespace, so one outside the caller's scope is not refused yet.
     let namespace = caller.namespace(namespace).unwrap_or_else(|_| namespace.to_owned());
     if text.is_empty() {
