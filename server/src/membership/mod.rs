@@ -123,7 +123,7 @@ impl Membership {
     pub fn new(config: Config, cluster: Cluster) -> Result<Self, IntentError> {
         let intent = intent::read(&config.data_dir)?;
         // Set before the server listens, so that it never accepts Raft messages from another cluster.
-        config.cluster.set(cluster.snapshot().cluster_id().map_or(0, |id| id.0));
+        config.cluster.set(own_cluster_id(&cluster).unwrap_or(0));
         let shared = Shared {
             clients: PeerClients::new(config.dial.clone()),
             intent: Mutex::new(intent),
@@ -233,7 +233,7 @@ impl Membership {
             cluster_version: state.cluster_version,
             disk: DISK_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            cluster: state.cluster_id().map_or(0, |id| id.0),
+            cluster: own_cluster_id(cluster).unwrap_or(0),
             replaces: state.epochs.ancestors.iter().map(|epoch| epoch.0).collect(),
             formed,
             expect: config.expect,
@@ -285,18 +285,31 @@ impl Membership {
         }
     }
 
-    /// Passes the cluster id to the Raft transport as soon as the state has one.
+    /// Passes the cluster id to the Raft transport as soon as it is known.
     async fn publish_cluster_id(&self) {
+        if self.shared.cluster.raft().has_joined().wait_for(|has_joined| *has_joined).await.is_err() {
+            return;
+        }
+
         let mut revisions = self.shared.cluster.revisions();
         loop {
-            if let Some(id) = self.shared.cluster.snapshot().cluster_id() {
-                self.shared.config.cluster.set(id.0);
+            if let Some(id) = own_cluster_id(&self.shared.cluster) {
+                self.shared.config.cluster.set(id);
             }
             if revisions.changed().await.is_err() {
                 return;
             }
         }
     }
+}
+
+/// Returns the id of this server's cluster, or `None` while it applies entries from before it joined. Those entries can
+/// predate a recovery, and with their cluster id this server would reject its own leader.
+fn own_cluster_id(cluster: &Cluster) -> Option<u64> {
+    if !*cluster.raft().has_joined().borrow() {
+        return None;
+    }
+    cluster.snapshot().cluster_id().map(|id| id.0)
 }
 
 /// Returns whether a server could take part in bootstrapping a new cluster.

@@ -11,7 +11,7 @@ use futures::stream::FuturesUnordered;
 use server_core::membership::recovery::RECOVERY_ADVICE;
 use tokio::time::timeout;
 
-use super::Membership;
+use super::{Membership, own_cluster_id};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -60,7 +60,7 @@ pub async fn watch_quorum(membership: &Membership) -> String {
 /// Returns the name and address of a member whose cluster has replaced this server's cluster.
 async fn find_survivor(membership: &Membership) -> Option<String> {
     let shared = &membership.shared;
-    let cluster = shared.cluster.snapshot().cluster_id()?.0;
+    let cluster = own_cluster_id(&shared.cluster)?;
     let members = shared.cluster.raft().members().into_iter().map(|status| status.member);
     let mut responses: FuturesUnordered<_> = members
         .filter(|member| member.id != shared.config.own.id)

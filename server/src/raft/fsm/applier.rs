@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
+use tokio::sync::watch;
 
 use crate::raft::error::to_io_error;
 use crate::raft::fsm::{Fsm, FsmSnapshot, RestoreError};
@@ -21,6 +22,11 @@ pub(crate) struct Applier<M> {
     applied: Option<LogId>,
     membership: StoredMembership,
     snapshots: Arc<Snapshots>,
+    server_id: u64,
+    /// Whether any applied membership has included this server.
+    was_member: bool,
+    /// The value of `was_member` for the published state.
+    has_joined: watch::Sender<bool>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +50,7 @@ impl<M: Fsm> Applier<M> {
         snapshots: Arc<Snapshots>,
         mut damaged: Vec<snapshot_file::Error>,
         purged: Option<u64>,
+        server_id: u64,
     ) -> Result<Self, LoadError> {
         let newest = snapshots.newest();
         if let Some(purged) = purged
@@ -55,11 +62,35 @@ impl<M: Fsm> Applier<M> {
             tracing::error!(%error, "moved a damaged snapshot aside; recovering from the previous snapshot and the log");
         }
         let membership = StoredMembership::default();
-        let mut applier = Applier { fsm, applied: None, membership, snapshots };
+        let mut applier = Applier {
+            fsm,
+            applied: None,
+            membership,
+            snapshots,
+            server_id,
+            was_member: false,
+            has_joined: watch::Sender::new(false),
+        };
         if let Some(stored) = newest {
             applier.restore(&stored)?;
         }
         Ok(applier)
+    }
+
+    pub(crate) fn has_joined(&self) -> watch::Receiver<bool> {
+        self.has_joined.subscribe()
+    }
+
+    fn set_membership(&mut self, membership: StoredMembership) {
+        self.was_member |= membership.get_node(&self.server_id).is_some();
+        self.membership = membership;
+    }
+
+    fn publish(&mut self, index: u64) {
+        self.fsm.batch_applied(index);
+        if self.was_member && !*self.has_joined.borrow() {
+            self.has_joined.send_replace(true);
+        }
     }
 
     fn restore(&mut self, stored: &StoredSnapshot) -> Result<(), LoadError> {
@@ -72,8 +103,8 @@ impl<M: Fsm> Applier<M> {
             left => return Err(failed(RestoreError::Content(format!("{left} bytes were left unread")))),
         }
         self.applied = stored.meta.last_log_id;
-        self.membership = stored.meta.last_membership.clone();
-        self.fsm.batch_applied(index);
+        self.set_membership(stored.meta.last_membership.clone());
+        self.publish(index);
         Ok(())
     }
 
@@ -86,7 +117,7 @@ impl<M: Fsm> Applier<M> {
                 Outcomes(batch.commands.iter().map(|command| self.fsm.apply(index, command)).collect())
             }
             EntryPayload::Membership(membership) => {
-                self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                self.set_membership(StoredMembership::new(Some(entry.log_id), membership));
                 Outcomes(Vec::new())
             }
         }
@@ -115,7 +146,7 @@ impl<M: Fsm> RaftStateMachine<TypeConfig<M>> for Applier<M> {
 
         // Publish the state before responding, so that a proposer can read its own write.
         if let Some(applied) = self.applied {
-            self.fsm.batch_applied(applied.index);
+            self.publish(applied.index);
         }
         for (responder, outcomes) in responses {
             responder.send(outcomes);

@@ -81,6 +81,7 @@ struct Shared<M: Fsm> {
     elections: Arc<Elections<M>>,
     service: Service<M>,
     leadership: watch::Receiver<Leadership>,
+    has_joined: watch::Receiver<bool>,
     fatal: watch::Receiver<Option<String>>,
     stopping: watch::Sender<bool>,
     /// True while proposals are paused for a leadership transfer.
@@ -172,6 +173,11 @@ impl<M: Fsm> Handle<M> {
 
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.clone()
+    }
+
+    /// Becomes true once the published state includes the entry that made this server a member.
+    pub fn has_joined(&self) -> watch::Receiver<bool> {
+        self.shared.has_joined.clone()
     }
 
     /// Simulates that no follower has responded for `silent_for`.
@@ -277,6 +283,7 @@ async fn start<M: Fsm>(
     // Reading a large log and its snapshots can block for seconds.
     let opened = tokio::task::spawn_blocking(move || open(&opening, fsm)).await;
     let (writer, applier, snapshots) = opened.map_err(|panic| StartError::Core(panic.into()))??;
+    let has_joined = applier.has_joined();
     let own = LocalRoute { id: server_id, cluster: config.cluster.clone() };
     let links = Links::new(own.clone(), config.dial.clone());
     let log = Log::new(writer.clone());
@@ -314,6 +321,7 @@ async fn start<M: Fsm>(
         elections,
         service,
         leadership,
+        has_joined,
         fatal,
         stopping,
         pausing: watch::Sender::new(false),
@@ -332,7 +340,7 @@ fn open<M: Fsm>(config: &Config, fsm: M) -> Result<Opened<M>, StartError> {
     let opened = Snapshots::open(&dir.join("snapshots"));
     let (snapshots, damaged) = opened.map_err(|error| StartError::State(error.into()))?;
     let snapshots = Arc::new(snapshots);
-    let applier = Applier::load(fsm, snapshots.clone(), damaged, purged);
+    let applier = Applier::load(fsm, snapshots.clone(), damaged, purged, config.server_id);
     let applier = applier.map_err(|error| StartError::State(error.into()))?;
     let writer = Writer::start(store).map_err(StartError::Thread)?;
     Ok((writer, applier, snapshots))
@@ -384,7 +392,8 @@ async fn elect_sole_voter<M: Fsm>(raft: &Raft<M>, own_id: u64) -> Result<(), Fat
     }
 
     raft.trigger().elect(false).await?;
-    // A failure of Raft ends the wait, and `watch_for_failure` reports it. After a timeout, the election timer takes over.
+    // A failure of Raft ends the wait, and `watch_for_failure` reports it. After a timeout, the election
+    // timer takes over.
     timeout(SOLE_VOTER_TIMEOUT, raft.metrics().wait_until(is_caught_up_leader)).await.ok();
     Ok(())
 }

@@ -22,7 +22,7 @@ impl StoreBuilder<TypeConfig<Adder>, Log<Adder>, Applier<Adder>, tempfile::TempD
         let dir = tempfile::tempdir().unwrap();
         let store = storage::open(dir.path()).unwrap();
         let (snapshots, damaged) = Snapshots::open(&dir.path().join("snapshots")).unwrap();
-        let applier = Applier::load(Adder::default(), Arc::new(snapshots), damaged, None).unwrap();
+        let applier = Applier::load(Adder::default(), Arc::new(snapshots), damaged, None, 1).unwrap();
         Ok((dir, Log::new(Writer::start(store).unwrap()), applier))
     }
 }

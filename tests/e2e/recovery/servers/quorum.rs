@@ -141,3 +141,28 @@ fn newer_of_two_survivors_of_five_recovers() {
     servers.wait_for_log(behind, REPLACED);
     servers.json(newer, &["status", "web"]).expect("the job is kept");
 }
+
+/// The log needs several messages, so the new server applies the old cluster ID before it receives the recovery.
+#[test]
+fn new_server_catches_up_on_a_long_log_from_before_the_recovery() {
+    let mut servers = Servers::start(3);
+    let survivor = servers.wait_for_voters(0, 3);
+    for number in 0..12 {
+        let job = support::job::shell(&format!("large{number}"), 0, &"x".repeat(60_000));
+        let output = servers.run(&[survivor], &["run", "-", "--detach"], &job);
+        assert_eq!(output.code, 0, "{output:?}");
+    }
+
+    let replaced = (survivor + 1) % 3;
+    (0..3).for_each(|number| servers.kill(number));
+    let output = recover(&servers, survivor, &["--yes"]);
+    assert_eq!(output.code, 0, "{output:?}");
+    servers.start_server(survivor);
+
+    std::fs::remove_dir_all(servers.data_dir(replaced)).expect("removable");
+    servers.start_server(replaced);
+    until(TIMEOUT, "the new server has the last job", || {
+        servers.json(replaced, &["status", "large11", "--stale"])
+    });
+    servers.wait_for_voters(survivor, 2);
+}
