@@ -40,6 +40,7 @@ dialog?.addEventListener("submit", async (event) => {
   // A secret is shown only once, so its request cannot be repeated.
   const body = form.dataset.reveals ? {} : { request_id: (form.dataset.request ??= requestId()) };
   const url = new URL(form.dataset.url.replace(/{(\w+)}/g, (_, name) => encodeURIComponent(form.elements[name].value)), location.href);
+  if (!url.searchParams.get("namespace")) url.searchParams.delete("namespace");
   if (form.dataset.method === "DELETE") url.searchParams.set("request_id", body.request_id);
   for (const field of form.querySelectorAll("[name]")) {
     if (("optional" in field.dataset && !field.value) || form.dataset.url.includes(`{${field.name}}`)) continue;
