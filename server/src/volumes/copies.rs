@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::error::Error;
 use proto::ids::{JobKey, NodeId, random_u64};
-use proto::model::{DataContent, DataIds, DataState, Volume, data_loss_condition};
+use proto::model::{DataContent, DataIds, DataState, Volume};
 use proto::text::size;
 use proto::volumes::{FromReply, Inspection, Operation};
 use server_core::state::State;
@@ -140,11 +140,6 @@ impl Agents {
     /// of a volume does not cover its content.
     pub async fn sign_of_loss(&self, volume: &Volume, live: NodeId, old: NodeId) -> Option<String> {
         let name = self.name(live);
-        let condition = data_loss_condition(volume.source.name());
-        if self.snapshot().nodes.get(&live).is_some_and(|node| node.condition(&condition).is_some()) {
-            return Some(format!("{name} has reported the loss of the current data"));
-        }
-
         let inspect =
             |node| self.ask_with_timeout::<Vec<Inspection>>(node, from_ref(volume), Operation::Inspect);
         let (current, copy) = match tokio::try_join!(inspect(live), inspect(old)) {

@@ -56,9 +56,14 @@ impl Driver {
         let to = self.agents.name(self.transfer.to);
         for name in self.transfer.volumes.iter().map(|volume| volume.source.name()) {
             let copy = state.volumes.unbound(name, self.transfer.to);
-            if !replace && copy.is_some_and(|copy| copy.job == self.key && copy.reason != Unbound::Incomplete)
+            let copy = copy.filter(|copy| copy.job == self.key && copy.reason != Unbound::Incomplete);
+            if let Some(copy) = copy
+                && !replace
             {
-                let message = format!("{to} has an old copy of {name}, which the move would replace");
+                let mut message = format!("{to} has an old copy of {name}, which the move would replace");
+                if let Some(risk) = state.last_copy_risk(copy) {
+                    message += &format!("; it may be the last copy of its data, because {risk}");
+                }
                 return Err(Error::conflict(message).hint("pass `--yes` to confirm"));
             }
         }

@@ -178,6 +178,26 @@ fn loss_is_reported_although_the_task_goes_on_with_new_files() {
 }
 
 #[test]
+fn old_copy_stays_protected_after_the_report_of_a_loss_has_ended() {
+    let cluster = &mut start(2, |_| {});
+    cluster.deploy(&[wiki()]);
+    cluster.on_disk(0, "touch -d yesterday wiki/page");
+    ok(cluster, "volume move wiki n1");
+
+    let is_settled = "getfattr -d -m flag wiki | grep -q settled";
+    cluster.on_disk(1, &format!("timeout 60 sh -c 'until {is_settled}; do sleep 0.1; done'"));
+    cluster.on_disk(1, "rm wiki/*; head -c 1M /dev/zero >wiki/page");
+    cluster.wait_output(&["node", "status", "n1"], &["/srv/wiki was emptied"]);
+
+    cluster.kill_agent(1);
+    cluster.start_agent(1);
+    cluster.wait_output(&["events", "--json"], &["monitored_up"]);
+
+    refused(cluster, "volume rm /srv/wiki --node n0", "may be the last copy");
+    refused(cluster, "volume move wiki n0", "may be the last copy");
+}
+
+#[test]
 fn deleted_directory_of_a_docker_volume_is_reported_and_can_be_accepted() {
     let cluster = &start(1, |cluster| cluster.start_docker(&[0]));
     cluster.deploy(&[docker_db()]);

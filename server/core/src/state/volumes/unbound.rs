@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proto::ids::{JobKey, NodeId};
-use proto::model::{DataId, Group, Volume};
+use proto::model::{DataId, Group, Volume, data_loss_condition};
 use serde::{Deserialize, Serialize};
 
 use super::{Slot, Volumes};
@@ -84,6 +84,19 @@ impl State {
                 Arc::make_mut(copy).reason = Unbound::Replaced;
             }
         });
+    }
+
+    /// Protects the old copies of a volume if `condition` reports that `node` has lost its current data. The condition
+    /// ends after some minutes, and the task may by then have filled the volume again.
+    pub(in crate::state) fn record_data_loss(&mut self, node: NodeId, condition: &str) {
+        let affected = self.volumes.all_unbound().filter(|(name, _, copy)| {
+            data_loss_condition(name) == condition && self.successor_of(copy) == Some(node)
+        });
+
+        let jobs: BTreeSet<JobKey> = affected.map(|(.., copy)| copy.job.clone()).collect();
+        for job in jobs {
+            self.mark_old_copies_replaced(&job);
+        }
     }
 
     /// Returns whether a released slot may start on this copy again. All released slots of its group must

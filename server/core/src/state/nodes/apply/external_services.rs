@@ -62,6 +62,7 @@ impl State {
                 let subject = self.subject_of_resource(node, resource);
                 let draft = EventDraft::info(EventKind::MonitoredDown, subject, resource.down_message(host));
                 self.record(changes, draft.severity(severity).reason(Reason::Down));
+                self.record_data_loss(node, &resource.name);
             } else if resource.state == MonitoredState::Running && was_down {
                 self.record(changes, recovery(self, resource));
             }
