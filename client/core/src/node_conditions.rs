@@ -126,8 +126,12 @@ fn describe_free_space(space: DiskSpace) -> String {
     if space.free == 0 {
         return format!("no space left of {total}");
     }
-    let less_than = show_size((space.free + 1).next_power_of_two().max(MIN_REPORTED_BYTES));
-    format!("less than {less_than} of {total} free")
+
+    let bound = (space.free + 1).next_power_of_two().max(MIN_REPORTED_BYTES);
+    if bound >= space.total && space.free > space.total / 2 {
+        return format!("more than half of {total} free");
+    }
+    format!("less than {} of {total} free", show_size(bound))
 }
 
 /// Returns a condition if the agent's certificate expires in less than `margin`.
