@@ -33,6 +33,8 @@ groups:
     allow_from: []
     private: false
     drain_timeout: 10s
+    # In a replicated database, the name leads only to the copy that passes this check:
+    # primary: {http: /primary, port: admin}
     volumes:
       # This data is disposable. Without `shared`, the allocation would be bound to its first node.
       scratch: {path: /tmp, read_only: false, shared: true, multi_writer: true, create: false}
@@ -128,6 +130,7 @@ groups:
         critical: true
         stop_signal: SIGTERM
         stop_timeout: 10s
+        before_stop: [/bin/sync]
         logs:
           max_files: 5
           max_file_size: 1MiB

@@ -16,6 +16,9 @@ use crate::ingress;
 /// The top-level domain of all service names.
 pub const DOMAIN: &str = "internal";
 
+/// Follows the first label of a group's name in the name of its replicas.
+pub const REPLICAS_SUFFIX: &str = "-replicas";
+
 /// The default range of virtual addresses. RFC 2544 reserves it for benchmarks, so neither clouds nor Docker assign it.
 pub const DEFAULT_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 16);
 
@@ -40,13 +43,17 @@ pub struct GroupKey {
 
 impl GroupKey {
     /// Returns the shortest fully qualified name: `JOB.NAMESPACE.internal` for a group that is named after its job,
-    /// and otherwise `GROUP.JOB.NAMESPACE.internal`. The name of slot N has `-N` after its first label.
+    /// and otherwise `GROUP.JOB.NAMESPACE.internal`. `-N` or `-replicas` may follow the first label.
     #[must_use]
-    pub fn host_name(&self, slot: Option<u32>) -> String {
+    pub fn host_name(&self, selector: Selector) -> String {
         let Self { job: JobKey { namespace, name }, group } = self;
-        let slot = slot.map(|slot| format!("-{slot}")).unwrap_or_default();
+        let suffix = match selector {
+            Selector::Group => String::new(),
+            Selector::Replicas => REPLICAS_SUFFIX.to_owned(),
+            Selector::Slot(index) => format!("-{index}"),
+        };
         let job = if group == name { String::new() } else { format!(".{name}") };
-        format!("{group}{slot}{job}.{namespace}.{DOMAIN}")
+        format!("{group}{suffix}{job}.{namespace}.{DOMAIN}")
     }
 }
 
@@ -59,6 +66,9 @@ pub struct GroupEntry {
     /// The virtual address of each slot, by index, including the slots that a scale-down has removed. A system group has
     /// them only on a cluster network.
     pub slots: Vec<Ipv4Addr>,
+    /// The virtual address of the replicas, if the group has ever had a `primary` check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<Ipv4Addr>,
     /// The names under which Docker resolves the group's containers. For the other groups of the job, they are aliases
     /// of this group, and never refer to another job.
     pub container_names: BTreeSet<String>,
@@ -156,8 +166,18 @@ pub enum Update {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
     pub group: GroupKey,
-    /// `None` for the address of the whole group.
-    pub slot: Option<u32>,
+    pub selector: Selector,
+}
+
+/// The copies of a group to which a name leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Selector {
+    /// The ready copies or, with a `primary` check, the primary.
+    Group,
+    /// The ready copies that fail the `primary` check.
+    Replicas,
+    /// The copies in one slot, whatever their health and role.
+    Slot(u32),
 }
 
 /// An agent's copy of the catalog.
@@ -171,10 +191,12 @@ pub struct Catalog {
 }
 
 impl GroupEntry {
-    /// Returns the address of the group and those of its slots.
-    pub fn addresses(&self) -> impl Iterator<Item = (Ipv4Addr, Option<u32>)> {
-        let slots = self.slots.iter().copied().zip((0..).map(Some));
-        self.address.map(|address| (address, None)).into_iter().chain(slots)
+    /// Returns the addresses of the group, of its replicas and of its slots.
+    pub fn addresses(&self) -> impl Iterator<Item = (Ipv4Addr, Selector)> {
+        let group = self.address.map(|address| (address, Selector::Group));
+        let replicas = self.replicas.map(|address| (address, Selector::Replicas));
+        let slots = self.slots.iter().copied().zip((0..).map(Selector::Slot));
+        group.into_iter().chain(replicas).chain(slots)
     }
 }
 
@@ -235,7 +257,7 @@ impl Catalog {
                     }
                 }
                 let Some(entry) = entry else { return };
-                let target = |(address, slot)| (address, Target { group: key.clone(), slot });
+                let target = |(address, selector)| (address, Target { group: key.clone(), selector });
                 self.targets.extend(entry.addresses().map(target));
                 self.groups.insert(key, entry);
             }

@@ -1,10 +1,11 @@
 //! `minijob service`: lists service names, and sets extra tags and metadata on a running task's service.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use proto::api::jobs::{ListServiceNames, SetService};
 use proto::error::Error;
-use proto::model::ServiceOverlay;
+use proto::model::{ReplicationRole, ServiceOverlay};
 use proto::view::{ServiceName, ServiceView, SlotName};
 
 use crate::api_client;
@@ -101,7 +102,7 @@ fn list(global: &Global, job: Option<&str>) -> Result<Exit, Failure> {
         if list.items.is_empty() {
             return out.line("no service names; only service and system groups have one");
         }
-        out.table(&["NAME", "ADDRESS", "PORTS", "HEALTHY", "OPEN TO"], list.items.iter().map(row))?;
+        out.table(&["NAME", "ADDRESS", "PORTS", "HEALTHY", "OPEN TO"], list.items.iter().flat_map(rows))?;
         let slots: Vec<&SlotName> = list.items.iter().flat_map(|service| &service.slots).collect();
         if !slots.is_empty() {
             out.line("")?;
@@ -111,23 +112,44 @@ fn list(global: &Global, job: Option<&str>) -> Result<Exit, Failure> {
     })
 }
 
-fn row(service: &ServiceName) -> Vec<Cell> {
-    let tone = match (service.healthy, service.copies) {
+/// A group with a `primary` check has a second row for its replicas.
+fn rows(service: &ServiceName) -> Vec<Vec<Cell>> {
+    let row = |name: &String, address: Ipv4Addr, health: Cell| {
+        cells![Cell::strong(name), address, service.show_ports(), health, service.show_callers()]
+    };
+    let Some(roles) = &service.roles else {
+        return vec![row(&service.name, service.address, healthy_count(service.healthy, service.copies))];
+    };
+
+    let primary = match &roles.primary {
+        Some(alloc) => Cell::toned(Tone::Good, format!("primary {alloc}")),
+        None => Cell::toned(Tone::Bad, "no primary"),
+    };
+    let expected = service.copies.saturating_sub(1).max(roles.healthy_replicas);
+    let replicas = healthy_count(roles.healthy_replicas, expected);
+    vec![
+        row(&service.name, service.address, primary),
+        row(&roles.replicas_name, roles.replicas_address, replicas),
+    ]
+}
+
+fn healthy_count(healthy: u32, copies: u32) -> Cell {
+    let tone = match (healthy, copies) {
         (_, 0) => Tone::Dim,
         (0, _) => Tone::Bad,
-        (healthy, copies) if healthy < copies => Tone::Warn,
+        _ if healthy < copies => Tone::Warn,
         _ => Tone::Good,
     };
-    let healthy = Cell::toned(tone, format!("{} of {}", service.healthy, service.copies));
-    let name = Cell::strong(&service.name);
-    cells![name, service.address, service.show_ports(), healthy, service.show_callers()]
+    Cell::toned(tone, format!("{healthy} of {copies}"))
 }
 
 fn slot_row(slot: &SlotName) -> Vec<Cell> {
+    let role = slot.replication_role.and_then(ReplicationRole::label);
+    let role = role.map(|role| format!(", {role}")).unwrap_or_default();
     let health = match (&slot.node_name, slot.healthy) {
         (None, _) => Cell::toned(Tone::Dim, "no allocation"),
-        (_, true) => Cell::toned(Tone::Good, "healthy"),
-        (_, false) => Cell::toned(Tone::Warn, "not healthy"),
+        (_, true) => Cell::toned(Tone::Good, format!("healthy{role}")),
+        (_, false) => Cell::toned(Tone::Warn, format!("not healthy{role}")),
     };
     let name = slot.name.clone().unwrap_or_else(|| format!("(none for slot {})", slot.index));
     cells![name, slot.address, slot.node_name.as_deref().unwrap_or_default(), health]

@@ -102,6 +102,7 @@ pub fn alloc(job: &str, index: u32, state: AllocState) -> AllocView {
         group: job.into(),
         index,
         role: AllocRole::Occupant,
+        replication_role: None,
         canary: false,
         held: false,
         node: NodeId(1),

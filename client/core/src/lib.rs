@@ -30,6 +30,7 @@ pub mod registry;
 pub mod restart;
 pub mod resume;
 pub mod retention;
+pub mod role;
 pub mod spec;
 pub mod standalone;
 pub mod starts;

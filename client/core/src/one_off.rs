@@ -123,9 +123,12 @@ fn set_command(task: &mut Task, command: &ExecCommand, entrypoint: Option<String
 fn run_once(group: &mut Group, name: &str, mut task: Box<Task>) {
     (task.lifecycle, task.restart, task.logs) = (Lifecycle::Main, None, LogPolicy::default());
     task.after.clear();
+    // The command could act on the real member, whose index and secrets this task has.
+    task.before_stop.clear();
     task.templates.iter_mut().for_each(|template| template.on_change = OnChange::Nothing);
     group.tasks = [(name.to_owned(), task)].into();
     group.services.clear();
+    group.primary = None;
     (group.restart.on, group.max_run, group.shutdown_delay) = (RestartOn::Never, None, None);
     // The variables of the ports stay defined, but the task cannot take a port from the real service.
     for port in group.ports.values_mut() {
@@ -164,6 +167,14 @@ mod tests {
     fn derived(argv: &[&str], request: &OneOffTask, live: &[(AllocId, &Spec)]) -> Derived {
         let command = ExecCommand { argv: argv.iter().map(|it| (*it).into()).collect(), ..<_>::default() };
         derive(database(), ("db", &command), request, live).expect("the task exists")
+    }
+
+    #[test]
+    fn one_off_task_does_not_hand_over() {
+        let mut group = database().group;
+        let task = Task { before_stop: vec!["hand-over".into()], ..Task::new("psql") };
+        run_once(&mut group, "db", Box::new(task));
+        assert!(group.tasks["db"].before_stop.is_empty());
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use client_core::names::LocalAlloc;
+use client_core::names::{CopyStatus, CopyStatuses, LocalAlloc};
 use proto::catalog::{Catalog, Change, GroupKey};
 use proto::ids::{AllocId, NodeId};
 use proto::ingress::TrafficReport;
@@ -77,6 +77,12 @@ impl Tables {
 
     pub(crate) fn ready_allocs(&self) -> BTreeSet<AllocId> {
         self.allocs.borrow().iter().filter(|(_, alloc)| alloc.is_ready).map(|(id, _)| *id).collect()
+    }
+
+    pub(crate) fn statuses(&self) -> CopyStatuses {
+        let allocs = self.allocs.borrow();
+        let statuses = allocs.iter().map(|(id, alloc)| (*id, alloc.status()));
+        statuses.filter(|(_, status)| *status != CopyStatus::default()).collect()
     }
 
     /// Raises a problem, or clears it if `message` is `None`.

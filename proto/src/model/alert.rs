@@ -69,12 +69,18 @@ kinds! {
     TaskFailed = "task_failed", Warning;
     /// The kernel killed a process of a task, because the task or its node ran out of memory.
     OutOfMemory = "oom", Warning;
+    /// Another copy has become the primary, although the servers had not stopped the previous one.
+    Failover = "failover", Warning;
     /// A group of a service has no healthy allocation.
     JobDown = "job_down", Critical;
     /// A task is failing repeatedly.
     CrashLoop = "crash_loop", Critical;
     /// An allocation cannot be placed on any node.
     Unplaceable = "unplaceable", Critical;
+    /// No copy passes the `primary` check of its group.
+    NoPrimary = "no_primary", Critical;
+    /// Several copies pass the `primary` check of their group.
+    MultiplePrimaries = "multiple_primaries", Critical;
     /// An allocation failed and will not be retried.
     RetriesExhausted = "retries_exhausted", Critical;
     /// A run failed, was lost, or was replaced before it finished.

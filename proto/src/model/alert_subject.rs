@@ -42,6 +42,8 @@ pub enum AlertSubject {
     },
     /// The data directory of the named server.
     ServerDisk(String),
+    /// The recent changes of a job's primaries.
+    Failover(JobKey),
     Job(JobKey),
     /// The maintenance of the named node.
     Maintenance(String),
@@ -102,6 +104,7 @@ impl AlertSubject {
             | Self::BlockedDeployment(job)
             | Self::Secrets(job)
             | Self::OomKills(job)
+            | Self::Failover(job)
             | Self::MemoryLimit(job) => Self::Job(job.clone()),
             Self::Maintenance(node) | Self::Restart(node) => Self::Node(node.clone()),
             _ => self.clone(),
@@ -135,6 +138,7 @@ impl AlertSubject {
             Self::Job(job) => ("job", path(job)),
             Self::Maintenance(node) => ("maintenance", node.clone()),
             Self::OomKills(job) => ("memory", path(job)),
+            Self::Failover(job) => ("failover", path(job)),
             Self::MemoryLimit(job) => ("memory", format!("{} limit", path(job))),
             Self::Node(name) => ("node", name.clone()),
             Self::Restart(node) => ("restart", node.clone()),
@@ -178,6 +182,7 @@ impl AlertSubject {
             ["job", job] => Self::Job(key(job)?),
             ["maintenance", node] => Self::Maintenance(node.to_owned()),
             ["memory", job] => Self::OomKills(key(job)?),
+            ["failover", job] => Self::Failover(key(job)?),
             ["memory", job, "limit"] => Self::MemoryLimit(key(job)?),
             ["node", name] => Self::Node(name.to_owned()),
             ["restart", node] => Self::Restart(node.to_owned()),
@@ -243,6 +248,7 @@ mod tests {
             (AlertSubject::Quorum, "cluster quorum"),
             (AlertSubject::Deployment { job: job(), version: JobVersion(3) }, "deployment default/web v3"),
             (AlertSubject::ServerDisk("s1".into()), "disk s1"),
+            (AlertSubject::Failover(job()), "failover default/web"),
             (AlertSubject::Job(job()), "job default/web"),
             (AlertSubject::Maintenance("n1".into()), "maintenance n1"),
             (AlertSubject::OomKills(job()), "memory default/web"),

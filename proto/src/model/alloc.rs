@@ -301,6 +301,8 @@ pub struct AllocStatus {
     pub ports: BTreeMap<String, u16>,
     /// The data in the volumes on which the tasks run.
     pub data: super::DataIds,
+    /// `None` in a group without `primary`.
+    pub replication_role: Option<super::ReplicationRole>,
     /// Present only in a registration.
     pub origin: Option<Box<AllocOrigin>>,
 }
@@ -331,7 +333,16 @@ impl AllocOrigin {
 impl AllocStatus {
     #[must_use]
     pub const fn new(id: AllocId, seq: u64, state: AllocState, tasks: Vec<TaskStatus>) -> Self {
-        Self { id, seq, state, tasks, ports: BTreeMap::new(), data: BTreeMap::new(), origin: None }
+        Self {
+            id,
+            seq,
+            state,
+            tasks,
+            ports: BTreeMap::new(),
+            data: BTreeMap::new(),
+            replication_role: None,
+            origin: None,
+        }
     }
 }
 

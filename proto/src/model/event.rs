@@ -69,6 +69,8 @@ named_enum! {
         Unplaceable = "unplaceable",
         /// An operator moved or released the volume binding of a slot.
         DataMoved = "data_moved",
+        /// A group has another primary, or none, or several.
+        PrimaryChanged = "primary_changed",
         /// A run of a periodic or parameterized job has a result, or was skipped or missed. The reason is its status.
         RunEnded = "run_ended",
         /// Many nodes were lost at once, so rescheduling is paused.

@@ -101,6 +101,8 @@ pub struct Group {
     pub on_loss: OnLoss,
     /// The group's services and their health checks.
     pub services: Vec<Service>,
+    /// If set, the group's name and routes lead only to the copy that passes this check.
+    pub primary: Option<Box<super::RoleCheck>>,
     /// Delay between deregistering a task's services and sending its stop signal. Gives load balancers time
     /// to notice the deregistration. `None` selects [`Self::default_shutdown_delay`].
     #[serde(with = "optional_millis")]
@@ -202,6 +204,7 @@ impl Group {
             singleton: false,
             on_loss: OnLoss::default(),
             services: Vec::new(),
+            primary: None,
             shutdown_delay: None,
             drain_timeout: None,
             access: Access::default(),
@@ -361,14 +364,16 @@ impl Group {
 
     /// Returns whether a change to `other` can be applied without replacing running allocations. This is the
     /// case if the groups differ only in count, restart, reschedule, update, migrate, dependencies, services,
-    /// `shutdown_delay`, `drain_timeout`, `access`, `on_loss`, `rerun`, `sensitive_env`, logs or the `shared` flag of
-    /// volumes, or in routes that leave the same ports published.
+    /// `primary`, `before_stop`, `shutdown_delay`, `drain_timeout`, `access`, `on_loss`, `rerun`, `sensitive_env`, logs
+    /// or the `shared` flag of volumes, or in routes that leave the same ports published.
     #[must_use]
     pub fn can_update_in_place(&self, other: &Self) -> bool {
         let same_task = |mine: &Task, theirs: &Task| {
             let (logs, after) = (theirs.logs.clone(), theirs.after.clone());
             let sensitive_env = theirs.sensitive_env.clone();
-            Task { logs, after, sensitive_env, restart: theirs.restart, ..mine.clone() } == *theirs
+            let before_stop = theirs.before_stop.clone();
+            Task { before_stop, logs, after, sensitive_env, restart: theirs.restart, ..mine.clone() }
+                == *theirs
         };
         let same_volume = |(mine, theirs): (&Volume, &Volume)| {
             mine.source == theirs.source

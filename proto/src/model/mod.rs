@@ -31,6 +31,7 @@ pub mod policy;
 mod port;
 mod reason;
 mod resources;
+mod role;
 pub mod route;
 mod run;
 mod schedule;
@@ -78,6 +79,7 @@ pub use policy::{Backoff, Interval, Migrate, OnExhausted, OnLoss, Reschedule, Re
 pub use port::{Access, DYNAMIC_PORTS, Port, Protocol};
 pub use reason::Reason;
 pub use resources::Resources;
+pub use role::{ReplicationRole, RoleCheck, claimants};
 pub use route::{Route, RouteTls};
 pub use run::{Run, RunStatus};
 pub use schedule::{IfMissed, Overlap, Parameter, Schedule, Times};

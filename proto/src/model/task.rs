@@ -38,6 +38,8 @@ pub struct Task {
     #[serde_with(skip_apply)]
     #[serde(with = "millis")]
     pub stop_timeout: Duration,
+    /// A command that runs in the task before its stop signal, for at most `stop_timeout`. Empty if there is none.
+    pub before_stop: Vec<String>,
     #[serde_with(skip_apply)]
     pub logs: LogPolicy,
     pub lifecycle: Lifecycle,
@@ -107,6 +109,7 @@ impl Task {
             resources: Self::DEFAULT_RESOURCES,
             stop_signal: Self::DEFAULT_STOP_SIGNAL,
             stop_timeout: Self::DEFAULT_STOP_TIMEOUT,
+            before_stop: Vec::new(),
             logs: LogPolicy::default(),
             lifecycle: Lifecycle::default(),
             critical: false,
@@ -193,6 +196,12 @@ impl Task {
     /// Tells Docker to use the image's stop signal.
     pub const STOP_SIGNAL_OF_IMAGE: i32 = 0;
     pub const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// Returns how long `before_stop` and the exit may take together.
+    #[must_use]
+    pub const fn max_stop_time(&self) -> Duration {
+        if self.before_stop.is_empty() { self.stop_timeout } else { self.stop_timeout.saturating_mul(2) }
+    }
 }
 
 impl Default for LogPolicy {

@@ -48,7 +48,7 @@ pub use run_records::{RunList, RunView, StartedRun};
 use schemars::JsonSchema;
 pub use secrets::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite};
 use serde::{Deserialize, Serialize};
-pub use service_names::{ServiceName, ServiceNameList, SlotName};
+pub use service_names::{RoleNames, ServiceName, ServiceNameList, SlotName};
 pub use settings::{SettingList, SettingView};
 pub use states::{
     ChannelKind, DesiredState, DrainState, MemberRole, TaskPhaseView, TransferPhase, VolumeState,
@@ -65,7 +65,8 @@ pub use versions::{
 use crate::ids::{AllocId, JobVersion, NodeId, Revision};
 pub use crate::model::Health;
 use crate::model::{
-    AllocState, CheckResult, Eligibility, Event, Liveness, OomKills, Resources, Run, TaskExit,
+    AllocState, CheckResult, Eligibility, Event, Liveness, OomKills, ReplicationRole, Resources, Run,
+    TaskExit,
 };
 use crate::time::Timestamp;
 
@@ -228,6 +229,8 @@ pub struct AllocView {
     /// The slot index within the group.
     pub index: u32,
     pub role: AllocRole,
+    /// The result of the group's `primary` check. Absent if it has none.
+    pub replication_role: Option<ReplicationRole>,
     /// Whether the allocation is a canary of a deployment that has not been promoted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub canary: bool,

@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::List;
+use crate::model::ReplicationRole;
 
 /// The most ports that [`ServiceName::show_ports`] lists.
 const PORTS_SHOWN: usize = 5;
@@ -39,9 +40,23 @@ pub struct ServiceName {
     pub published: BTreeSet<u16>,
     /// The other namespaces whose jobs may connect.
     pub allow_from: BTreeSet<String>,
+    /// Present if the name leads only to the group's primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roles: Option<RoleNames>,
     /// Present only in the list for one job. A system group has no slot names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub slots: Vec<SlotName>,
+}
+
+/// The destinations of the two names of a group with a `primary` check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RoleNames {
+    /// The name of the primary allocation. Null if no copy or several copies claim that role.
+    pub primary: Option<String>,
+    /// The fully qualified name that leads to the healthy replicas.
+    pub replicas_name: String,
+    pub replicas_address: Ipv4Addr,
+    pub healthy_replicas: u32,
 }
 
 /// The name of one slot. It leads to the slot's allocation even if that is not healthy.
@@ -55,6 +70,8 @@ pub struct SlotName {
     /// Null if the slot has no allocation.
     pub node_name: Option<String>,
     pub healthy: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_role: Option<ReplicationRole>,
 }
 
 impl ServiceName {

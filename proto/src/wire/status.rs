@@ -12,7 +12,7 @@ use super::{BadMessage, v1};
 use crate::ids::{AllocId, JobKey, JobVersion};
 use crate::model::{
     AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, DataId, DataIds, ExitReason, Oom,
-    OomKills, TaskExit, TaskPhase, TaskStatus, VolumeSource,
+    OomKills, ReplicationRole, TaskExit, TaskPhase, TaskStatus, VolumeSource,
 };
 use crate::names::is_name;
 use crate::time::{Timestamp, millis};
@@ -33,6 +33,7 @@ pub fn to_wire(status: &AllocStatus) -> v1::AllocStatus {
         tasks: status.tasks.iter().map(task_to_wire).collect(),
         ports: status.ports.iter().map(|(name, port)| (name.clone(), u32::from(*port))).collect(),
         data: data_to_wire(&status.data),
+        replication_role: role_to_wire(status.replication_role).into(),
         origin: status.origin.as_deref().map(origin_to_wire),
     }
 }
@@ -50,6 +51,7 @@ pub fn from_wire(status: v1::AllocStatus) -> Result<AllocStatus, BadMessage> {
         tasks: status.tasks.into_iter().map(task_from_wire).collect::<Result<_, _>>()?,
         ports: status.ports.into_iter().map(port).collect::<Result<_, BadMessage>>()?,
         data: data_from_wire(status.data),
+        replication_role: role_from_wire(status.replication_role),
         origin: status.origin.map(origin_from_wire).transpose()?.map(Box::new),
     })
 }
@@ -64,6 +66,26 @@ pub fn data_to_wire(ids: &DataIds) -> BTreeMap<String, v1::DataId> {
 pub fn data_from_wire(ids: BTreeMap<String, v1::DataId>) -> DataIds {
     let convert = |id: v1::DataId| DataId { mark: id.mark, file_system: id.file_system };
     ids.into_iter().map(|(name, id)| (name, convert(id))).collect()
+}
+
+const fn role_to_wire(role: Option<ReplicationRole>) -> v1::ReplicationRole {
+    match role {
+        None => v1::ReplicationRole::Unspecified,
+        Some(ReplicationRole::Unknown) => v1::ReplicationRole::Unknown,
+        Some(ReplicationRole::Replica) => v1::ReplicationRole::Replica,
+        Some(ReplicationRole::Unconfirmed) => v1::ReplicationRole::Unconfirmed,
+        Some(ReplicationRole::Primary) => v1::ReplicationRole::Primary,
+    }
+}
+
+fn role_from_wire(role: i32) -> Option<ReplicationRole> {
+    match v1::ReplicationRole::try_from(role) {
+        Ok(v1::ReplicationRole::Unspecified) => None,
+        Ok(v1::ReplicationRole::Unknown) | Err(_) => Some(ReplicationRole::Unknown),
+        Ok(v1::ReplicationRole::Replica) => Some(ReplicationRole::Replica),
+        Ok(v1::ReplicationRole::Unconfirmed) => Some(ReplicationRole::Unconfirmed),
+        Ok(v1::ReplicationRole::Primary) => Some(ReplicationRole::Primary),
+    }
 }
 
 fn origin_to_wire(origin: &AllocOrigin) -> v1::AllocOrigin {

@@ -7,6 +7,7 @@ mod diagnostics;
 mod health;
 mod outages;
 mod resolution;
+mod roles;
 mod single_copy;
 mod swarm;
 mod updates;

@@ -2,13 +2,12 @@
 //! series of announcements may exceed the limit of the ready set.
 #![no_main]
 
-use std::collections::BTreeSet;
-
 use client_core::names::access::{Connect, Refusal};
+use client_core::names::{CopyStatus, CopyStatuses};
 use futures::FutureExt as _;
 use fuzz::seed;
 use libfuzzer_sys::fuzz_target;
-use network::tunnel::{self, Announcement, Answer, MAX_READY, Request};
+use network::tunnel::{self, Announcement, Answer, MAX_ANNOUNCED, Request};
 use proto::ids::{AllocId, JobKey};
 
 /// Reads one message from a slice, which never blocks.
@@ -36,12 +35,12 @@ fuzz_target!(init: seed(seeds), |input: &[u8]| {
     if let Some(answer) = read!(Answer, &mut &*input) {
         assert_eq!(read!(Answer, &mut &*encode!(answer)), Some(answer));
     }
-    let (mut rest, mut ready) = (input, BTreeSet::new());
+    let (mut rest, mut ready) = (input, CopyStatuses::new());
     while read!(Announcement, &mut rest).is_some_and(|announcement| announcement.apply(&mut ready).is_ok()) {
-        assert!(ready.len() <= MAX_READY);
+        assert!(ready.len() <= MAX_ANNOUNCED);
     }
-    let mut copy = BTreeSet::new();
-    for announcement in Announcement::between(&BTreeSet::new(), &ready) {
+    let mut copy = CopyStatuses::new();
+    for announcement in Announcement::between(&CopyStatuses::new(), &ready) {
         let decoded = read!(Announcement, &mut &*encode!(announcement)).expect("an encoded announcement decodes");
         decoded.apply(&mut copy).expect("the set is within the limit");
     }
@@ -52,11 +51,11 @@ fn seeds() -> Vec<Vec<u8>> {
     let connect = Connect {
         caller: JobKey::new("default", "web"),
         alloc: AllocId(7),
-        is_by_slot: false,
+        selector: proto::catalog::Selector::Group,
         accepts_slow: false,
         port: client_core::names::access::PortRef::Number(80),
     };
-    let ids = |range: std::ops::Range<u64>| range.map(AllocId).collect();
+    let ids = |range: std::ops::Range<u64>| range.map(|id| (AllocId(id), CopyStatus::READY)).collect();
     let announcements = Announcement::between(&ids(0..50), &ids(40..100));
     vec![
         encode!(Request::Connect(connect)),

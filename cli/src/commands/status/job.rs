@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::ids::{JobKey, JobVersion};
-use proto::model::{AllocState, CheckResult, TaskExit};
+use proto::model::{AllocState, CheckResult, ReplicationRole, TaskExit};
 use proto::time::Timestamp;
 use proto::view::{
     AllocRole, AllocView, DesiredState, Health, JobStatus, RunsSummary, ServiceName, TaskPhaseView, TaskView,
@@ -249,12 +249,13 @@ pub(in crate::commands) fn state(alloc: &AllocView, only_task: Option<&TaskView>
         AllocState::Running if alloc.healthy => (Tone::Good, "healthy"),
         AllocState::Running => (Tone::Plain, "running"),
     };
-    match alloc.role {
-        AllocRole::Replacement if !alloc.state.is_terminal() => {
-            Cell::toned(tone, format!("{word}, {}", if alloc.canary { "canary" } else { "replacement" }))
-        }
-        _ => Cell::toned(tone, word),
+
+    let mut words = vec![word];
+    words.extend(alloc.replication_role.and_then(ReplicationRole::label));
+    if alloc.role == AllocRole::Replacement && !alloc.state.is_terminal() {
+        words.push(if alloc.canary { "canary" } else { "replacement" });
     }
+    Cell::toned(tone, words.join(", "))
 }
 
 fn is_unhealthy(task: &TaskView) -> bool {

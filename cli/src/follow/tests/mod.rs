@@ -98,6 +98,7 @@ fn alloc(index: u32, state: AllocState) -> AllocView {
         group: "web".into(),
         index,
         role: AllocRole::Occupant,
+        replication_role: None,
         canary: false,
         held: false,
         node: NodeId(1),

@@ -3,7 +3,9 @@
 use core::net::SocketAddr;
 use std::fmt;
 
+use proto::catalog::Selector;
 use proto::ids::{AllocId, JobKey};
+use proto::model::ReplicationRole;
 use serde::{Deserialize, Serialize};
 
 use super::LocalAlloc;
@@ -13,8 +15,8 @@ use super::LocalAlloc;
 pub struct Connect {
     pub caller: JobKey,
     pub alloc: AllocId,
-    /// Whether the caller used the address of a slot, which ignores health.
-    pub is_by_slot: bool,
+    /// The kind of name that the caller used.
+    pub selector: Selector,
     /// Whether the caller accepts a slow copy (see [`LocalAlloc::is_slow`]), usually because it has no better
     /// one.
     #[serde(default)]
@@ -82,12 +84,7 @@ pub fn admit(alloc: Option<&LocalAlloc>, request: &Connect) -> Result<Vec<Socket
         return Err(Refusal::Denied);
     }
 
-    if !alloc.is_ready && !request.is_by_slot {
-        return Err(Refusal::NotReady);
-    }
-    if alloc.is_slow && !request.is_by_slot && !request.accepts_slow {
-        return Err(Refusal::Slow);
-    }
+    check_readiness(alloc, request)?;
 
     if let Some(port) = declared {
         return Ok(port.addresses.clone());
@@ -95,6 +92,25 @@ pub fn admit(alloc: Option<&LocalAlloc>, request: &Connect) -> Result<Vec<Socket
     // Only containers get undeclared ports, because such a port of the node may belong to any program.
     let Some(number) = number else { return Ok(Vec::new()) };
     Ok(alloc.containers.iter().map(|address| SocketAddr::new(*address, number)).collect())
+}
+
+/// Repeats the caller's choice, because the caller may not know of the latest change yet.
+fn check_readiness(alloc: &LocalAlloc, request: &Connect) -> Result<(), Refusal> {
+    let wanted_role = match request.selector {
+        Selector::Slot(_) => return Ok(()),
+        // No other copy could serve the clients of a primary that is unhealthy or stopping.
+        Selector::Group if alloc.status().claims_primary() => return Ok(()),
+        Selector::Group => None,
+        Selector::Replicas => Some(ReplicationRole::Replica),
+    };
+
+    if !alloc.is_ready || alloc.role != wanted_role {
+        return Err(Refusal::NotReady);
+    }
+    if alloc.is_slow && !request.accepts_slow {
+        return Err(Refusal::Slow);
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -117,6 +133,7 @@ mod tests {
             slot: 0,
             is_ready: true,
             is_slow: false,
+            role: None,
             access: Access { allow_from: ["ops".to_owned()].into(), private },
             ports: [(80, port(20_000, true)), (81, port(20_001, false))].into(),
             containers: vec![[172, 17, 0, 2].into()],
@@ -130,7 +147,7 @@ mod tests {
         Connect {
             caller: JobKey::new(namespace, job),
             alloc: AllocId(1),
-            is_by_slot: false,
+            selector: Selector::Group,
             accepts_slow: false,
             port: PortRef::Number(port),
         }
@@ -162,9 +179,24 @@ mod tests {
     }
 
     #[test]
+    fn each_name_reaches_only_its_role() {
+        let admitted = |role, is_ready| {
+            let alloc = LocalAlloc { role: Some(role), is_ready, ..alloc(false) };
+            [Selector::Group, Selector::Replicas].map(|selector| {
+                admit(Some(&alloc), &Connect { selector, ..request("prod", "web", 80) }).is_ok()
+            })
+        };
+        assert_eq!(admitted(ReplicationRole::Primary, true), [true, false]);
+        assert_eq!(admitted(ReplicationRole::Unconfirmed, false), [true, false]);
+        assert_eq!(admitted(ReplicationRole::Replica, true), [false, true]);
+        assert_eq!(admitted(ReplicationRole::Replica, false), [false, false]);
+        assert_eq!(admitted(ReplicationRole::Unknown, true), [false, false]);
+    }
+
+    #[test]
     fn slot_ignores_health_but_not_access() {
         let alloc = LocalAlloc { is_ready: false, ..alloc(false) };
-        let by_slot = |namespace| Connect { is_by_slot: true, ..request(namespace, "web", 80) };
+        let by_slot = |namespace| Connect { selector: Selector::Slot(0), ..request(namespace, "web", 80) };
         assert_eq!(admit(Some(&alloc), &request("prod", "web", 80)), Err(Refusal::NotReady));
         assert!(admit(Some(&alloc), &by_slot("prod")).is_ok());
         assert_eq!(admit(Some(&alloc), &by_slot("staging")), Err(Refusal::Denied));

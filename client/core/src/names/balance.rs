@@ -4,8 +4,11 @@ use core::net::Ipv4Addr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proto::catalog::{Catalog, CopyEntry, CopyFault, GroupEntry, GroupKey, Target};
+use proto::catalog::{Catalog, CopyEntry, CopyFault, GroupEntry, GroupKey, Selector, Target};
 use proto::ids::{AllocId, NodeId};
+use proto::model::{ReplicationRole, claimants};
+
+use super::{CopyStatus, CopyStatuses, changed_statuses};
 
 /// A copy that may get a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,14 +17,16 @@ pub struct Candidate {
     pub node: NodeId,
     /// Lower is better. A copy of a group has rank 1 if it has a fault.
     pub rank: usize,
+    /// Whether the copy is chosen for being the primary, so that its demotion ends the connection.
+    pub is_primary: bool,
 }
 
 /// The health that the nodes have announced, with an index of the catalog. The cost of a change depends only on the
 /// node and the groups that it affects.
 #[derive(Debug, Default)]
 pub struct Routes {
-    /// The ready allocations of each reachable node.
-    ready: BTreeMap<NodeId, BTreeSet<AllocId>>,
+    /// The allocations of each reachable node.
+    announced: BTreeMap<NodeId, CopyStatuses>,
     /// The catalog's copies by node. No inner map is empty.
     hosts: BTreeMap<NodeId, BTreeMap<AllocId, Arc<GroupKey>>>,
     groups: BTreeMap<Arc<GroupKey>, Route>,
@@ -35,8 +40,11 @@ struct Route {
     copies: Vec<(NodeId, AllocId)>,
     /// The addresses of the group and its slots that have a candidate.
     live: Vec<Ipv4Addr>,
+    /// The last copy that was the only claimant.
+    last_primary: Option<AllocId>,
     /// The position in the round robin.
     turn: usize,
+    replica_turn: usize,
 }
 
 /// The addresses of the groups that a refresh has visited.
@@ -49,13 +57,13 @@ pub struct LiveChanges {
 }
 
 impl Routes {
-    /// Replaces the ready allocations of a node. `None` means that the node is unreachable.
-    pub fn set_ready(&mut self, node: NodeId, ready: Option<BTreeSet<AllocId>>) {
-        let before = self.ready.remove(&node);
+    /// Replaces the announced allocations of a node. `None` means that the node is unreachable.
+    pub fn set_statuses(&mut self, node: NodeId, statuses: Option<CopyStatuses>) {
+        let before = self.announced.remove(&node);
         if let Some(copies) = self.hosts.get(&node) {
-            let changed: Vec<_> = match (&before, &ready) {
+            let changed: Vec<_> = match (&before, &statuses) {
                 (Some(before), Some(now)) => {
-                    before.symmetric_difference(now).filter_map(|id| copies.get(id)).collect()
+                    changed_statuses(before, now).filter_map(|(id, _)| copies.get(&id)).collect()
                 }
                 (None, None) => Vec::new(),
                 _ => copies.values().collect(),
@@ -63,8 +71,8 @@ impl Routes {
             self.stale.extend(changed.into_iter().map(|key| GroupKey::clone(key)));
         }
 
-        if let Some(ready) = ready {
-            self.ready.insert(node, ready);
+        if let Some(statuses) = statuses {
+            self.announced.insert(node, statuses);
         }
     }
 
@@ -73,7 +81,7 @@ impl Routes {
         self.hosts.keys().copied()
     }
 
-    /// Visits the groups in `changed`, and those that [`Self::set_ready`] has affected since the last call.
+    /// Visits the groups in `changed`, and those that [`Self::set_statuses`] has affected since the last call.
     pub fn refresh(&mut self, catalog: &Catalog, mut changed: BTreeSet<GroupKey>) -> LiveChanges {
         changed.append(&mut self.stale);
 
@@ -92,9 +100,13 @@ impl Routes {
                 self.hosts.entry(*node).or_default().insert(*alloc, key.clone());
             }
 
-            let live = self.live_addresses(entry);
+            let last_primary = match self.claimants(entry, before.last_primary)[..] {
+                [only] => Some(only),
+                _ => before.last_primary,
+            };
+            let live = self.live_addresses(entry, last_primary);
             changes.live.extend(&live);
-            self.groups.insert(key, Route { copies, live, turn: before.turn });
+            self.groups.insert(key, Route { copies, live, last_primary, ..before });
         }
 
         changes.lost.retain(|address| !changes.live.contains(address));
@@ -111,88 +123,134 @@ impl Routes {
         }
     }
 
-    /// A slot needs only a copy on a reachable node. The group's own address needs a copy that serves.
-    fn live_addresses(&self, entry: &GroupEntry) -> Vec<Ipv4Addr> {
+    /// A slot needs only a copy on a reachable node. The other addresses need a candidate.
+    fn live_addresses(&self, entry: &GroupEntry, last_primary: Option<AllocId>) -> Vec<Ipv4Addr> {
         let mut live: Vec<Ipv4Addr> = entry
             .copies
             .values()
             .filter(|copy| self.is_reachable(copy))
             .filter_map(|copy| entry.slots.get(copy.slot as usize).copied())
             .collect();
-        if entry.copies.iter().any(|(id, copy)| self.is_serving(*id, copy)) {
+        if !self.group_candidates(entry, last_primary).is_empty() {
             live.extend(entry.address);
+        }
+        if !self.serving(entry, Some(ReplicationRole::Replica)).is_empty() {
+            live.extend(entry.replicas);
         }
         live
     }
 
     fn is_reachable(&self, copy: &CopyEntry) -> bool {
-        self.ready.contains_key(&copy.node)
+        self.announced.contains_key(&copy.node)
     }
 
-    fn is_ready(&self, alloc: AllocId, copy: &CopyEntry) -> bool {
-        self.ready.get(&copy.node).is_some_and(|ready| ready.contains(&alloc))
+    fn status(&self, alloc: AllocId, copy: &CopyEntry) -> CopyStatus {
+        self.announced.get(&copy.node).and_then(|statuses| statuses.get(&alloc)).copied().unwrap_or_default()
     }
 
-    fn is_serving(&self, alloc: AllocId, copy: &CopyEntry) -> bool {
-        copy.is_eligible && self.is_ready(alloc, copy)
+    fn last_primary(&self, group: &GroupKey) -> Option<AllocId> {
+        self.groups.get(group)?.last_primary
     }
 
-    /// Returns the eligible and ready copies of a group, or all copies of a slot, that are on reachable nodes.
-    ///
-    /// While a replacement overlaps, a slot prefers a ready copy, then an eligible one, and then the older one.
+    fn claimants(&self, entry: &GroupEntry, last_primary: Option<AllocId>) -> Vec<AllocId> {
+        let roles = entry.copies.iter().filter_map(|(id, copy)| Some((*id, self.status(*id, copy).role?)));
+        claimants(&Vec::from_iter(roles), last_primary)
+    }
+
+    /// Returns whether a copy must lose the connections that it got as the primary. With two claimants, both keep theirs,
+    /// because one of them is right.
+    #[must_use]
+    pub fn is_demoted(&self, catalog: &Catalog, group: &GroupKey, alloc: AllocId) -> bool {
+        let entry = catalog.groups().get(group);
+        entry.is_none_or(|entry| !self.claimants(entry, self.last_primary(group)).contains(&alloc))
+    }
+
+    /// Returns the copies on reachable nodes to which a name leads.
     #[must_use]
     pub fn candidates(&self, catalog: &Catalog, target: &Target) -> Vec<Candidate> {
-        let copies = catalog.groups().get(&target.group).into_iter().flat_map(|entry| &entry.copies);
-        let Some(slot) = target.slot else {
-            return copies
-                .filter(|(id, copy)| self.is_serving(**id, copy))
-                .map(|(id, copy)| Candidate {
-                    alloc: *id,
-                    node: copy.node,
-                    rank: usize::from(copy.fault.is_some()),
-                })
-                .collect();
-        };
+        let Some(entry) = catalog.groups().get(&target.group) else { return Vec::new() };
+        match target.selector {
+            Selector::Group => self.group_candidates(entry, self.last_primary(&target.group)),
+            Selector::Replicas => self.serving(entry, Some(ReplicationRole::Replica)),
+            Selector::Slot(slot) => self.slot_candidates(entry, slot),
+        }
+    }
 
+    /// A primary gets connections until it stops, even if it is unhealthy. While a deployment adds the `primary` check,
+    /// the copies without it serve until another one claims the role.
+    fn group_candidates(&self, entry: &GroupEntry, last_primary: Option<AllocId>) -> Vec<Candidate> {
+        match self.claimants(entry, last_primary)[..] {
+            [] => self.serving(entry, None),
+            [alloc] => vec![Candidate { alloc, node: entry.copies[&alloc].node, rank: 0, is_primary: true }],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the eligible and ready copies that have this role.
+    fn serving(&self, entry: &GroupEntry, role: Option<ReplicationRole>) -> Vec<Candidate> {
+        let wanted = CopyStatus { is_ready: true, role };
+        let copies =
+            entry.copies.iter().filter(|(id, copy)| copy.is_eligible && self.status(**id, copy) == wanted);
+        copies
+            .map(|(id, copy)| Candidate {
+                alloc: *id,
+                node: copy.node,
+                rank: usize::from(copy.fault.is_some()),
+                is_primary: false,
+            })
+            .collect()
+    }
+
+    /// While a replacement overlaps, a slot prefers a ready copy, then an eligible one, and then the older one.
+    fn slot_candidates(&self, entry: &GroupEntry, slot: u32) -> Vec<Candidate> {
         let mut in_slot: Vec<_> =
-            copies.filter(|(_, copy)| copy.slot == slot && self.is_reachable(copy)).collect();
+            entry.copies.iter().filter(|(_, copy)| copy.slot == slot && self.is_reachable(copy)).collect();
         // The sort is stable, so equal copies stay in the order of their IDs.
-        in_slot.sort_by_key(|(id, copy)| (!self.is_ready(**id, copy), !copy.is_eligible));
+        in_slot.sort_by_key(|(id, copy)| (!self.status(**id, copy).is_ready, !copy.is_eligible));
         in_slot
             .into_iter()
             .enumerate()
-            .map(|(rank, (id, copy))| Candidate { alloc: *id, node: copy.node, rank })
+            .map(|(rank, (id, copy))| Candidate { alloc: *id, node: copy.node, rank, is_primary: false })
             .collect()
     }
 
     /// Returns whether a group's address without a candidate is likely to get one soon. That is assumed if a
     /// reachable node has a copy that is not listed as failing its checks, because such a copy is probably
-    /// stopping or starting. Always false for the address of a slot.
+    /// stopping or starting, or a copy that could be promoted. Always false for the address of a slot or of the replicas.
     #[must_use]
     pub fn expects_copy(&self, catalog: &Catalog, address: Ipv4Addr) -> bool {
         let Some(target) = catalog.target(address) else { return false };
-        if target.slot.is_some() {
+        if target.selector != Selector::Group {
             return false;
         }
 
         let Some(entry) = catalog.groups().get(&target.group) else { return false };
-        entry.copies.values().any(|copy| copy.fault != Some(CopyFault::Checks) && self.is_reachable(copy))
+        let mut reachable = entry.copies.iter().filter(|(_, copy)| self.is_reachable(copy));
+        reachable
+            .any(|(id, copy)| copy.fault != Some(CopyFault::Checks) || self.status(*id, copy).role.is_some())
     }
 
-    /// Returns the ready allocations that a node has announced.
-    pub fn ready_on(&self, node: NodeId) -> impl Iterator<Item = AllocId> {
-        self.ready.get(&node).into_iter().flatten().copied()
+    /// Returns the ready allocations that a node has announced. In a group with roles, only the primary counts.
+    pub fn serving_on(&self, node: NodeId) -> impl Iterator<Item = AllocId> {
+        let last_primary = move |id: &AllocId| self.last_primary(self.hosts.get(&node)?.get(id)?);
+        let serves = move |(id, status): &(&AllocId, &CopyStatus)| {
+            **status == CopyStatus::READY || (status.claims_primary() && last_primary(id) == Some(**id))
+        };
+        self.announced.get(&node).into_iter().flatten().filter(serves).map(|(id, _)| *id)
     }
 
-    /// Counts a connection, and returns the `turn` for [`choose`]. Connections to slots do not shift the group's turns.
+    /// Counts a connection, and returns the `turn` for [`choose`]. Connections to a slot or to the primary do not shift
+    /// the turns of the other copies.
     pub fn next_turn(&mut self, target: &Target) -> usize {
-        if target.slot.is_some() {
-            return 0;
-        }
-
         let Some(route) = self.groups.get_mut(&target.group) else { return 0 };
-        route.turn = route.turn.wrapping_add(1);
-        route.turn
+        let turn = match target.selector {
+            Selector::Group => &mut route.turn,
+            Selector::Replicas => &mut route.replica_turn,
+            Selector::Slot(_) => return 0,
+        };
+
+        *turn = turn.wrapping_add(1);
+        *turn
     }
 }
 
@@ -263,8 +321,8 @@ mod tests {
         }
     }
 
-    fn ready(allocs: impl IntoIterator<Item = u64>) -> Option<BTreeSet<AllocId>> {
-        Some(allocs.into_iter().map(AllocId).collect())
+    fn ready(allocs: impl IntoIterator<Item = u64>) -> Option<CopyStatuses> {
+        Some(allocs.into_iter().map(|id| (AllocId(id), CopyStatus::READY)).collect())
     }
 
     /// Returns the allocations in the order in which a connection would try them.
@@ -288,14 +346,17 @@ mod tests {
             (6, 3, 0, true),
         ];
         catalog.apply(Change::Group(key(0), Some(entry(0, &copies))));
-        routes.set_ready(NodeId(1), ready([1, 2, 6]));
-        routes.set_ready(NodeId(2), ready([3, 4]));
-        let of = |slot| routes.candidates(&catalog, &Target { group: key(0), slot });
-        assert_eq!([0, 1, 2].map(|turn| order(&of(None), turn, 0)), [[1, 3, 2], [2, 3, 1], [3, 1, 2]]);
-        assert_eq!(order(&of(None), 0, 1), [3, 1, 2]);
+        routes.set_statuses(NodeId(1), ready([1, 2, 6]));
+        routes.set_statuses(NodeId(2), ready([3, 4]));
+        let of = |selector| routes.candidates(&catalog, &Target { group: key(0), selector });
+        assert_eq!(
+            [0, 1, 2].map(|turn| order(&of(Selector::Group), turn, 0)),
+            [[1, 3, 2], [2, 3, 1], [3, 1, 2]]
+        );
+        assert_eq!(order(&of(Selector::Group), 0, 1), [3, 1, 2]);
         for turn in 0..3 {
-            assert_eq!(order(&of(Some(0)), turn, 1), [1, 4, 5]);
-            assert_eq!(order(&of(Some(1)), turn, 0), [2, 3]);
+            assert_eq!(order(&of(Selector::Slot(0)), turn, 1), [1, 4, 5]);
+            assert_eq!(order(&of(Selector::Slot(1)), turn, 0), [2, 3]);
         }
     }
 
@@ -303,9 +364,9 @@ mod tests {
     fn change_of_health_visits_one_group() {
         let (mut catalog, mut routes) = (Catalog::default(), Routes::default());
         (0..1_000).for_each(|it| catalog.apply(Change::Group(key(it), Some(entry(it, &[(it, 1, 0, true)])))));
-        routes.set_ready(NodeId(1), ready(0..1_000));
+        routes.set_statuses(NodeId(1), ready(0..1_000));
         assert_eq!(routes.refresh(&catalog, (0..1_000).map(key).collect()).live.len(), 2_000);
-        routes.set_ready(NodeId(1), ready(1..1_000));
+        routes.set_statuses(NodeId(1), ready(1..1_000));
         let expected =
             LiveChanges { live: [Ipv4Addr::from_bits(1)].into(), lost: [Ipv4Addr::from_bits(0)].into() };
         assert_eq!(routes.refresh(&catalog, BTreeSet::new()), expected);
@@ -326,7 +387,7 @@ mod tests {
                     catalog.apply(Change::Group(key(number), copies.map(|copies| entry(number, &copies))));
                     changed.insert(key(number));
                 } else {
-                    routes.set_ready(NodeId(number), allocs.and_then(ready));
+                    routes.set_statuses(NodeId(number), allocs.and_then(ready));
                 }
                 let changes = routes.refresh(&catalog, changed);
                 live = &(&live - &changes.lost) | &changes.live;

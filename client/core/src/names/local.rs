@@ -4,7 +4,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::catalog::GroupKey;
-use proto::model::{CheckStatus, Container, Lifecycle, Network, Port, Protocol, Task};
+use proto::model::{CheckStatus, Container, Lifecycle, Network, Port, Protocol, ReplicationRole, Task};
+use proto::time::BootTime;
 use serde::{Deserialize, Serialize};
 
 use super::{LocalAlloc, LocalPort, Source};
@@ -30,6 +31,18 @@ pub struct Description {
     pub alloc: LocalAlloc,
     /// The attempts by the name of their task.
     pub attempts: BTreeMap<String, Attempt>,
+    /// Present while the allocation claims to be the primary.
+    #[serde(default)]
+    pub claim: Option<Claim>,
+}
+
+/// The limits of a claim to be the primary. The network process enforces them, because the agent may be down or hung.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The claim ends when this process exits.
+    pub pid: u32,
+    /// The claim is unconfirmed from this time on.
+    pub confirmed_until: BootTime,
 }
 
 impl Attempt {
@@ -71,6 +84,7 @@ impl Description {
             slot: spec.index,
             is_ready: false,
             is_slow: false,
+            role: None,
             access: spec.group.access.clone(),
             port_numbers,
             ports,
@@ -79,13 +93,23 @@ impl Description {
             search_domains,
             name_servers: unique(name_servers),
         };
-        Self { alloc, attempts }
+        Self { alloc, attempts, claim: None }
+    }
+
+    /// Marks the claim as unconfirmed if no check has renewed it in time.
+    pub fn expire_claim(&mut self, now: BootTime) {
+        if self.claim.is_some_and(|claim| claim.confirmed_until <= now) {
+            self.alloc.role = Some(ReplicationRole::Unconfirmed);
+        }
     }
 
     /// Removes the attempt of a process that has exited, and the addresses that no other attempt shares.
     pub fn remove_process(&mut self, pid: u32) {
         if self.attempts.values().any(|attempt| attempt.pid == pid && attempt.is_essential) {
             self.alloc.is_ready = false;
+        }
+        if self.claim.take_if(|claim| claim.pid == pid).is_some() {
+            self.alloc.role = Some(ReplicationRole::Unknown);
         }
 
         let addresses_before = all_addresses(&self.attempts);
@@ -196,7 +220,6 @@ fn unique<T: Copy + Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
 #[cfg(test)]
 mod tests {
     use proto::model::{Check, JobType, Probe, Program};
-    use proto::time::BootTime;
 
     use super::*;
     use crate::checks::{CheckState, TaskCheck};

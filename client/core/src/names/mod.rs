@@ -11,7 +11,8 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::catalog::GroupKey;
-use proto::model::Access;
+use proto::ids::AllocId;
+use proto::model::{Access, ReplicationRole};
 use serde::{Deserialize, Serialize};
 
 /// An allocation on this node, as a caller and as a destination.
@@ -25,6 +26,9 @@ pub struct LocalAlloc {
     /// only for callers that have no better copy.
     #[serde(default)]
     pub is_slow: bool,
+    /// `None` in a group without a `primary` check.
+    #[serde(default)]
+    pub role: Option<ReplicationRole>,
     pub access: Access,
     /// The declared TCP ports, by their number under the service's name.
     pub ports: BTreeMap<u16, LocalPort>,
@@ -38,6 +42,44 @@ pub struct LocalAlloc {
     pub name_servers: Vec<IpAddr>,
     /// The first `dns_search` of each container that sets one, in lowercase and without a final dot.
     pub search_domains: BTreeSet<String>,
+}
+
+impl LocalAlloc {
+    #[must_use]
+    pub const fn status(&self) -> CopyStatus {
+        CopyStatus { is_ready: self.is_ready, role: self.role }
+    }
+}
+
+/// The fields of a [`LocalAlloc`] that its node announces to the other nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyStatus {
+    pub is_ready: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<ReplicationRole>,
+}
+
+impl CopyStatus {
+    /// A ready copy of a group without a `primary` check.
+    pub const READY: Self = Self { is_ready: true, role: None };
+
+    #[must_use]
+    pub fn claims_primary(self) -> bool {
+        self.role.is_some_and(ReplicationRole::claims_primary)
+    }
+}
+
+/// The allocations of one node, without those that have the default status.
+pub type CopyStatuses = BTreeMap<AllocId, CopyStatus>;
+
+/// Returns the allocations whose status differs, each with its status in `now`.
+pub fn changed_statuses(
+    before: &CopyStatuses,
+    now: &CopyStatuses,
+) -> impl Iterator<Item = (AllocId, CopyStatus)> {
+    let removed = before.keys().filter(|id| !now.contains_key(id)).map(|id| (*id, CopyStatus::default()));
+    let changed = now.iter().filter(|(id, status)| before.get(id) != Some(status));
+    removed.chain(changed.map(|(id, status)| (*id, *status)))
 }
 
 /// A port in a group's `ports`.

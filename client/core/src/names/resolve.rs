@@ -2,7 +2,7 @@
 
 use core::net::Ipv4Addr;
 
-use proto::catalog::{Catalog, DOMAIN, GroupEntry, GroupKey};
+use proto::catalog::{Catalog, DOMAIN, GroupEntry, GroupKey, REPLICAS_SUFFIX};
 use proto::ids::JobKey;
 
 use super::cluster_network;
@@ -131,10 +131,14 @@ fn find_job(catalog: &Catalog, namespace: &str, label: &str) -> Option<Match> {
     find(label, |name| catalog.groups().get(&key(name)))
 }
 
-/// Looks up `NAME`, or else `NAME-SLOT`.
+/// Looks up `NAME`, or else `NAME-replicas` or `NAME-SLOT`.
 fn find<'c>(label: &str, entry: impl Fn(&str) -> Option<&'c GroupEntry>) -> Option<Match> {
     if let Some(entry) = entry(label) {
         return Some(Match { address: entry.address });
+    }
+
+    if let Some(name) = label.strip_suffix(REPLICAS_SUFFIX) {
+        return Some(Match { address: Some(entry(name)?.replicas?) });
     }
 
     let (name, number) = label.rsplit_once('-')?;

@@ -12,13 +12,14 @@ use std::collections::BTreeMap;
 
 use proto::ids::{AllocId, NodeId};
 use proto::model::service::Address;
-use proto::model::{CheckStatus, OnDown, Probe, Service, ServiceOverlay};
+use proto::model::{CheckStatus, OnDown, Probe, ReplicationRole, Service, ServiceOverlay};
 use proto::time::BootTime;
 use registrator::Check;
 
 use crate::alloc_lifecycle::AllocLifecycle;
 use crate::checks::{CheckState, CheckStates, TaskCheck};
 use crate::lifecycle::{HEALTHY_AFTER, Tasks, to_boot_time};
+use crate::role::role_of;
 use crate::spec::Spec;
 use crate::task_machine::{Now, Phase, TaskState};
 
@@ -225,12 +226,13 @@ fn entry(
         (TASK, service.task.clone()),
     ];
     let origin = origin.into_iter().map(|(key, text)| (key.to_owned(), text));
+    let role_tag = role_of(&spec.group, view.tasks).and_then(ReplicationRole::tag);
     let (checks, health) = health.into_iter().unzip();
     Entry {
         id: format!("{}{alloc}-{name}-{}", prefix(local_node.node), port.map_or("none", String::as_str)),
         service: ServiceInfo {
             name,
-            tags: service.tags.clone(),
+            tags: service.tags.iter().cloned().chain(role_tag.map(str::to_owned)).collect(),
             meta: service.meta.clone().into_iter().chain(origin).collect(),
             address: address.unwrap_or_else(|| local_node.address.trim_matches(['[', ']']).to_owned()),
             port: number,

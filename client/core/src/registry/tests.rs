@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use proto::model::{Check, Container, JobType, Network, Port, Task};
+use proto::model::{Check, Container, JobType, Network, Port, RoleCheck, Task};
 use proto::time::Timestamp;
 
 use super::*;
@@ -53,6 +53,19 @@ fn entry_has_port_tags_and_metadata_from_job_file() {
         (&["tcp".to_owned()][..], &[CheckHealth::Critical(String::new())][..])
     );
     assert!(entry.id.starts_with(&prefix(NodeId(7))), "{}", entry.id);
+}
+
+#[test]
+fn role_is_a_tag() {
+    let tags = ReplicationRole::ALL.map(|replication_role| {
+        let task = TaskState { replication_role, pid: 1, ..running() };
+        let check = RoleCheck::new(Probe::Tcp, "web".into(), Some("http".into()));
+        let entries = entries_for(task, AllocLifecycle::default(), |spec| {
+            spec.group.primary = Some(check.clone().into())
+        });
+        entries[0].service.tags.concat()
+    });
+    assert_eq!(tags, ["", "replica", "primary", "primary"]);
 }
 
 #[test]

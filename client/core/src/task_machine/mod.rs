@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use proto::model::{CheckResult, ExitReason, OomKills, RestartOn, TaskExit};
+use proto::model::{CheckResult, ExitReason, OomKills, ReplicationRole, RestartOn, TaskExit};
 use proto::time::{BootTime, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +65,10 @@ pub struct TaskState {
     /// runs the checks again.
     #[serde(skip)]
     pub health: Option<CheckResult>,
+    /// The last result of the group's `primary` check in the current attempt. It is persisted, so that a restart of the
+    /// agent resets no connection.
+    #[serde(skip_serializing_if = "proto::encoding::is_default")]
+    pub replication_role: ReplicationRole,
     /// The health check failure for which the current attempt is being stopped and restarted.
     pub check_failure: Option<String>,
     /// Whether a template with `on_change: restart` renders differently than when the attempt started.
@@ -350,6 +354,7 @@ fn handle_exit(mut state: TaskState, mut end: AttemptExit, rules: TaskPolicy<'_>
         interruptions: interruption::count(&state, &last_exit),
         last_exit: Some(last_exit),
         health: None,
+        replication_role: ReplicationRole::Unknown,
         templates_changed: false,
         is_from_earlier_boot: false,
         ..state

@@ -230,6 +230,7 @@ mod tests {
             slot: 0,
             is_ready: false,
             is_slow: false,
+            role: None,
             access: Default::default(),
             ports: Default::default(),
             containers: Vec::new(),

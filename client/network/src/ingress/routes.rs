@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pki::tls::site::SiteCertificate;
 use pki::users::Users;
 use pool::Owner;
-use proto::catalog::{Catalog, GroupKey, Target};
+use proto::catalog::{Catalog, GroupKey, Selector, Target};
 use proto::ids::AllocId;
 use proto::ingress::{Config, RouteEntry, Traffic, TrafficByRoute, TrafficReport};
 use proto::model::{Route, RouteTls};
@@ -165,7 +165,7 @@ impl RouteState {
             spec: entry.route.clone(),
             ports: entry.route.port.iter().chain(&entry.earlier_ports).cloned().collect(),
             is_stopped: entry.is_stopped,
-            target: group.map(|group| Target { group, slot: None }),
+            target: group.map(|group| Target { group, selector: Selector::Group }),
             owner,
             users,
             traffic: before.map(|route| route.traffic.clone()).unwrap_or_default(),

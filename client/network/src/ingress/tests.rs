@@ -71,6 +71,7 @@ impl Fixture {
             slot: 0,
             is_ready,
             is_slow: false,
+            role: None,
             access: Default::default(),
             ports: [(80, LocalPort { addresses, is_published: false })].into(),
             port_numbers: [(PORT.to_owned(), 80)].into(),

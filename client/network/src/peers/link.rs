@@ -1,12 +1,12 @@
-//! Both ends of a peer link. The node that accepts the link announces its ready allocations, and the node that opened it
+//! Both ends of a peer link. The node that accepts the link announces its allocations, and the node that opened it
 //! acknowledges each announcement. Each end therefore notices when the other one falls silent.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use client_core::names::CopyStatuses;
 use parking_lot::Mutex;
 use pki::tls::{PeerId, PeerTls};
 use proto::catalog::{FLAPPING_LINK, NodeEntry, UNREACHABLE_PREFIX};
@@ -226,7 +226,7 @@ async fn detect_death(peers: &Peers, link: &Link) {
         if time_left.is_none() && link.close() {
             tracing::warn!(node = %link.node, "node is unreachable; resetting the connections to it");
             link.status.lock().record_death();
-            peers.set_ready(link, None);
+            peers.set_statuses(link, None);
         }
         sleep(time_left.unwrap_or(DEAD_AFTER)).await;
     }
@@ -278,12 +278,12 @@ async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infal
     within(SETUP_TIMEOUT, tunnel::request(&mut stream, &Request::Link)).await?.map_err(io::Error::other)?;
     let address = stream.tcp().peer_addr()?;
 
-    let mut ready = BTreeSet::new();
+    let mut statuses = CopyStatuses::new();
     // The first announcement replaces the set from the previous connection, even if it is empty.
     let mut is_changed = true;
     loop {
         let announcement: Announcement = within(DEAD_AFTER, tunnel::read(&mut stream)).await?;
-        announcement.apply(&mut ready)?;
+        announcement.apply(&mut statuses)?;
         is_changed |= !announcement.changes.is_empty();
         if announcement.has_more {
             continue;
@@ -292,7 +292,7 @@ async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infal
         let was_dead = link.status.lock().record_announcement(address);
         if is_changed || was_dead {
             is_changed = false;
-            peers.set_ready(link, Some(ready.clone()));
+            peers.set_statuses(link, Some(statuses.clone()));
             sleep(CHANGE_INTERVAL).await;
         }
 
@@ -307,10 +307,10 @@ async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infal
 impl Peers {
     /// Serves a link that `peer` has opened, until the link fails. Resets the node's connections if it falls silent.
     pub async fn announce(&self, peer: PeerId, stream: &mut Stream) {
-        let mut ready = self.ready.subscribe();
+        let mut statuses = self.own.subscribe();
         let mut sent = Arc::default();
         loop {
-            let now = ready.borrow_and_update().clone();
+            let now = statuses.borrow_and_update().clone();
             let exchange = async {
                 for announcement in Announcement::between(&sent, &now) {
                     tunnel::write(stream, &announcement).await?;
@@ -325,7 +325,7 @@ impl Peers {
                 Err(_) => break,
             }
             // After a timeout, the next announcement is a heartbeat.
-            timeout(HEARTBEAT, ready.changed()).await.ok();
+            timeout(HEARTBEAT, statuses.changed()).await.ok();
         }
 
         // Another link of the node may still work, for example after its reboot.

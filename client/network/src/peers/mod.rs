@@ -1,4 +1,4 @@
-//! The state of the other nodes: the links to them, their ready allocations, and the addresses that are live as a result.
+//! The state of the other nodes: the links to them, their allocations, and the addresses that are live as a result.
 
 mod link;
 
@@ -7,11 +7,12 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_core::names::CopyStatuses;
 use client_core::names::balance::{self, Candidate, Routes};
 pub use link::Link;
 use parking_lot::Mutex;
 use pki::tls::{PeerId, PeerTls};
-use proto::catalog::{Catalog, NodeEntry, Target};
+use proto::catalog::{Catalog, GroupKey, NodeEntry, Target};
 use proto::ids::{AllocId, NodeId};
 use proto::ingress::{CopyState, TrafficReport};
 use tokio::sync::{Notify, watch};
@@ -41,8 +42,8 @@ pub struct Peers {
     pub tls: Option<PeerTls>,
     /// Must be locked before the catalog is borrowed.
     state: Mutex<State>,
-    /// The ready allocations of this node.
-    ready: watch::Sender<Arc<BTreeSet<AllocId>>>,
+    /// The allocations of this node.
+    own: watch::Sender<Arc<CopyStatuses>>,
     /// The virtual addresses that accept connections, because they have a candidate or have lost it only
     /// recently.
     pub live: watch::Sender<BTreeSet<Ipv4Addr>>,
@@ -57,6 +58,8 @@ struct State {
     routes: Routes,
     links: BTreeMap<NodeId, LinkTask>,
     callers: BTreeMap<PeerId, Caller>,
+    /// Resets the connections that this node has opened to each primary.
+    demotions: BTreeMap<AllocId, (GroupKey, CancellationToken)>,
     /// The live addresses without a candidate.
     expiring: BTreeMap<Ipv4Addr, Expiry>,
 }
@@ -105,6 +108,17 @@ impl State {
             !is_expired
         });
         is_changed
+    }
+
+    /// Resets the connections to former primaries. A connection pool would otherwise keep them forever.
+    fn reset_demoted(&mut self, catalog: &Catalog) {
+        self.demotions.retain(|alloc, (group, reset)| {
+            if self.routes.is_demoted(catalog, group, *alloc) {
+                tracing::info!(%alloc, job = %group.job, "resetting the connections to a former primary");
+                reset.cancel();
+            }
+            !reset.is_cancelled()
+        });
     }
 
     /// Resets the connections from the nodes that have left the catalog.
@@ -168,7 +182,7 @@ impl Peers {
             tables,
             tls,
             state: Mutex::default(),
-            ready: watch::Sender::default(),
+            own: watch::Sender::default(),
             live: watch::Sender::default(),
             passes: watch::Sender::default(),
             needs_pass: Notify::new(),
@@ -181,11 +195,11 @@ impl Peers {
         let mut groups = self.tables.changed_groups.subscribe();
         let _links = CloseLinks(self);
 
-        self.update_own_ready();
+        self.update_own_statuses();
         loop {
             let next = self.pass();
             tokio::select! {
-                _ = allocs.changed() => self.update_own_ready(),
+                _ = allocs.changed() => self.update_own_statuses(),
                 _ = groups.changed() => {}
                 () = self.needs_pass.notified() => {}
                 () = sleep_until(next) => {}
@@ -208,13 +222,13 @@ impl Peers {
         timeout(SETTLE_TIMEOUT, wait).await.ok();
     }
 
-    /// Copies the ready allocations of this node to the routes, and announces them to the other nodes.
-    fn update_own_ready(&self) {
-        let ready = self.tables.ready_allocs();
-        self.state.lock().routes.set_ready(self.tables.node, Some(ready.clone()));
-        self.ready.send_if_modified(|before| {
-            let is_changed = **before != ready;
-            *before = Arc::new(ready);
+    /// Copies the allocations of this node to the routes, and announces them to the other nodes.
+    fn update_own_statuses(&self) {
+        let statuses = self.tables.statuses();
+        self.state.lock().routes.set_statuses(self.tables.node, Some(statuses.clone()));
+        self.own.send_if_modified(|before| {
+            let is_changed = **before != statuses;
+            *before = Arc::new(statuses);
             is_changed
         });
     }
@@ -237,6 +251,7 @@ impl Peers {
         state.schedule_removals(&catalog, changes.lost, now);
         self.live.send_if_modified(|live| state.update_live(live, changes.live, now));
 
+        state.reset_demoted(&catalog);
         state.reset_removed_callers(&catalog);
         // Only tasks and the ingress open connections to the copies on other nodes.
         let needs_links = has_allocs || catalog.ingress().is_some();
@@ -251,7 +266,7 @@ impl Peers {
     fn report_lost_copies(&self, state: &State, catalog: &Catalog) {
         let is_lost = |node: &NodeId| catalog.nodes().get(node).is_some_and(|entry| !entry.is_up);
         let nodes = state.links.iter().filter(|(node, task)| is_lost(node) && !task.link.is_late());
-        let copies = nodes.flat_map(|(node, _)| state.routes.ready_on(*node));
+        let copies = nodes.flat_map(|(node, _)| state.routes.serving_on(*node));
         let copies = copies.map(|alloc| (alloc, CopyState::Reachable.into())).collect();
         self.tables.traffic.add(&TrafficReport { copies, ..TrafficReport::default() });
     }
@@ -280,7 +295,7 @@ impl Peers {
 
             if entry.is_none() {
                 task.link.close();
-                state.routes.set_ready(*node, None);
+                state.routes.set_statuses(*node, None);
                 self.needs_pass.notify_one();
             }
             entry.is_some()
@@ -295,12 +310,12 @@ impl Peers {
         }
     }
 
-    /// Records the ready allocations of a link's node, or with `None` that the node is unreachable.
-    fn set_ready(&self, link: &Link, ready: Option<BTreeSet<AllocId>>) {
+    /// Records the allocations of a link's node, or with `None` that the node is unreachable.
+    fn set_statuses(&self, link: &Link, statuses: Option<CopyStatuses>) {
         let mut state = self.state.lock();
         // The task of a removed link can still be running on another thread.
         if state.links.get(&link.node).is_some_and(|task| std::ptr::eq(&*task.link, link)) {
-            state.routes.set_ready(link.node, ready);
+            state.routes.set_statuses(link.node, statuses);
             self.needs_pass.notify_one();
         }
     }
@@ -333,6 +348,14 @@ impl Peers {
         let is_late = |node| link(node).is_some_and(|link| link.is_late());
         let chosen = balance::choose(&candidates, tried, order.turn, is_late)?;
         Some((chosen, link(chosen.node).cloned()))
+    }
+
+    /// Returns a token that the first pass cancels in which `primary` no longer has that role.
+    pub fn demotion_of(&self, group: &GroupKey, primary: AllocId) -> CancellationToken {
+        let mut state = self.state.lock();
+        let (_, reset) =
+            state.demotions.entry(primary).or_insert_with(|| (group.clone(), CancellationToken::new()));
+        reset.child_token()
     }
 
     /// Records a sign of life from a node that has connected to this node. Returns the node's name and a token that is

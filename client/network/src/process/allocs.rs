@@ -7,6 +7,7 @@ use std::sync::Arc;
 use client_core::names::local::Description;
 use parking_lot::Mutex;
 use proto::ids::AllocId;
+use proto::time::{BootTime, boottime};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::net::unix::pipe;
@@ -47,6 +48,11 @@ impl Allocs {
             }
         }
 
+        description.expire_claim(boottime());
+        if let Some(claim) = description.claim {
+            tokio::spawn(self.clone().expire_claim(id, claim.confirmed_until));
+        }
+
         self.publish(id, &description);
         state.descriptions.insert(id, description);
     }
@@ -63,6 +69,16 @@ impl Allocs {
 
     pub(super) fn has_running_tasks(&self) -> bool {
         self.state.lock().descriptions.values().any(|description| !description.attempts.is_empty())
+    }
+
+    async fn expire_claim(self: Arc<Self>, id: AllocId, at: BootTime) {
+        tokio::time::sleep(at.since(boottime())).await;
+
+        let mut state = self.state.lock();
+        if let Some(description) = state.descriptions.get_mut(&id) {
+            description.expire_claim(at);
+            self.publish(id, description);
+        }
     }
 
     async fn remove_at_exit(self: Arc<Self>, pid: u32, process: pipe::Receiver) {

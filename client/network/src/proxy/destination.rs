@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use client_core::names::access::{self, Connect, PortRef, Refusal};
 use parking_lot::Mutex;
-use proto::catalog::Target;
+use proto::catalog::{Selector, Target};
 use proto::ids::AllocId;
 use tokio::time::{Instant, sleep};
 
@@ -23,6 +23,10 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Activity(Mutex<Instant>);
 
 impl Activity {
+    fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::new(Instant::now())))
+    }
+
     pub(super) fn touch(&self) {
         *self.0.lock() = Instant::now();
     }
@@ -40,7 +44,7 @@ impl Usage {
             return activity;
         }
 
-        let activity = Arc::new(Activity(Mutex::new(Instant::now())));
+        let activity = Activity::new();
         all.retain(|_, other| other.strong_count() > 0);
         all.insert(alloc, Arc::downgrade(&activity));
         activity
@@ -62,7 +66,7 @@ impl Proxy {
             let admitted = access::admit(alloc, request);
             if let (Err(Refusal::Denied), Some(alloc)) = (&admitted, alloc) {
                 let Connect { caller, port, .. } = request;
-                let name = alloc.group.host_name(None);
+                let name = alloc.group.host_name(Selector::Group);
                 self.0.denials.warn(format_args!(
                     "denied a connection from job `{caller}` to {name}:{port}; to allow it, add `{}` to the group's \
                      `allow_from`",
@@ -74,13 +78,22 @@ impl Proxy {
                 PortRef::Number(_) => &self.0.name_usage,
                 PortRef::Names(_) => &self.0.route_usage,
             };
-            (admitted?, usage.open(request.alloc))
+            // The members of a replicated group never close their connections to each other.
+            let is_between_members = alloc
+                .is_some_and(|alloc| alloc.role.is_some() && alloc.group.job == request.caller)
+                && matches!(request.selector, Selector::Slot(_));
+            (admitted?, if is_between_members { Activity::new() } else { usage.open(request.alloc) })
         };
 
         for address in addresses {
             if let Ok(socket) = tunnel::dial(address).await {
                 let place = Place::Local(activity);
-                return Ok(Upstream { alloc: request.alloc, socket: Box::new(socket), place });
+                return Ok(Upstream {
+                    alloc: request.alloc,
+                    socket: Box::new(socket),
+                    place,
+                    demotion: None,
+                });
             }
         }
         Err(Refusal::Closed)
@@ -92,11 +105,15 @@ impl Proxy {
     pub async fn drain(&self, alloc: AllocId) {
         let mut allocs = self.0.tables.allocs.subscribe();
         let unready = allocs.wait_for(|allocs| allocs.get(&alloc).is_none_or(|local| !local.is_ready)).await;
-        let Some(group) = unready.ok().and_then(|allocs| Some(allocs.get(&alloc)?.group.clone())) else {
-            return;
-        };
+        let Some(local) = unready.ok().and_then(|allocs| allocs.get(&alloc).cloned()) else { return };
 
-        let target = Target { group, slot: None };
+        // A primary keeps getting connections until it hands over.
+        if local.status().claims_primary() {
+            return;
+        }
+
+        let selector = if local.role.is_some() { Selector::Replicas } else { Selector::Group };
+        let target = Target { group: local.group, selector };
         let started = Instant::now();
         loop {
             // Connections by name count as idle from the start of the drain at the latest.

@@ -18,6 +18,7 @@ use destination::Usage;
 use limits::{ConnectionSet, Limits, MAX_UNIDENTIFIED, Throttle, Ticket};
 use pki::tls::{Credentials, PeerId, PeerTls};
 use pool::Owner;
+use proto::catalog::Selector;
 use proto::ids::JobKey;
 pub use source::Upstream;
 pub use stream::UpstreamStream;
@@ -174,7 +175,7 @@ impl Proxy {
         let group = group.ok_or_else(|| io::Error::other(format!("{from} does not belong to a task")))?;
 
         if self.0.tables.catalog.borrow().separates(&group, *destination.ip()) {
-            let name = group.host_name(None);
+            let name = group.host_name(Selector::Group);
             return Err(io::Error::other(format!("{name} has no network in common with {destination}")));
         }
         Ok((group.job, destination))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use client_core::names::access::{Connect, PortRef, Refusal};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use proto::catalog::Target;
+use proto::catalog::{Selector, Target};
 use proto::ids::{AllocId, JobKey, NodeId};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -26,6 +26,8 @@ const MAX_ATTEMPTS: usize = 16;
 const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between the rounds of attempts while a connection waits for a restarting copy.
 const HOLD_RETRY: Duration = Duration::from_millis(50);
+/// A connection that a primary refuses is retried for this long, because its port closes before its check fails.
+const DEMOTION_WAIT: Duration = Duration::from_secs(3);
 /// The time for all attempts together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -34,6 +36,8 @@ pub struct Upstream {
     pub alloc: AllocId,
     pub(super) socket: Box<dyn Socket>,
     pub(super) place: Place,
+    /// Present if the copy was chosen for being the primary. It is also canceled when the copy's node dies.
+    pub(super) demotion: Option<CancellationToken>,
 }
 
 pub(super) enum Place {
@@ -46,16 +50,29 @@ pub(super) enum Place {
 }
 
 impl Upstream {
-    /// Forwards bytes between the copy and `client` until the connection ends or the copy's node dies.
+    /// Returns the token that ends the connection when the copy is demoted or its node dies.
+    pub(super) fn reset(&self) -> Option<CancellationToken> {
+        match (&self.demotion, &self.place) {
+            (Some(reset), _) | (None, Place::Remote { reset, .. }) => Some(reset.clone()),
+            (None, Place::Local(_)) => None,
+        }
+    }
+
+    /// Forwards bytes between the copy and `client` until the connection ends or is reset.
     pub async fn relay(mut self, client: &mut dyn Socket) {
+        let reset = self.reset();
+        let touch = || {
+            if let Place::Local(activity) = &self.place {
+                activity.touch();
+            }
+        };
+
         // An error needs no handling, because dropping the sockets reports it to both ends as a reset.
-        match &self.place {
-            Place::Local(activity) => {
-                drop(tunnel::relay(client, &mut *self.socket, || activity.touch()).await)
+        match reset {
+            Some(reset) => {
+                drop(reset.run_until_cancelled(tunnel::relay(client, &mut *self.socket, touch)).await)
             }
-            Place::Remote { reset, .. } => {
-                reset.run_until_cancelled(tunnel::relay(client, &mut *self.socket, || ())).await;
-            }
+            None => drop(tunnel::relay(client, &mut *self.socket, touch).await),
         }
     }
 }
@@ -86,7 +103,10 @@ impl Proxy {
             }
 
             is_held |= peers.is_holding(address);
-            if !is_held || !peers.live.borrow().contains(&address) || started.elapsed() >= HOLD_TIMEOUT {
+            let may_hand_over = started.elapsed() < DEMOTION_WAIT
+                && peers.candidates(&target).iter().any(|copy| copy.is_primary);
+            let waits = is_held || may_hand_over;
+            if !waits || !peers.live.borrow().contains(&address) || started.elapsed() >= HOLD_TIMEOUT {
                 return result;
             }
             sleep(HOLD_RETRY).await;
@@ -112,11 +132,11 @@ impl Proxy {
         let request = Connect {
             caller: target.group.job.clone(),
             alloc,
-            is_by_slot: false,
+            selector: Selector::Group,
             accepts_slow: true,
             port: PortRef::Names(ports.to_vec()),
         };
-        self.attempt(request, link).await
+        self.attempt(request, link, None).await
     }
 
     fn node_of(&self, target: &Target, alloc: AllocId) -> Option<NodeId> {
@@ -163,11 +183,12 @@ impl Proxy {
                 let request = Connect {
                     caller: caller.clone(),
                     alloc: copy.alloc,
-                    is_by_slot: target.slot.is_some(),
+                    selector: target.selector,
                     accepts_slow: accepts_slow || copy.rank > 0,
                     port: port.clone(),
                 };
-                attempts.push(self.attempt(request, link));
+                let demotion = copy.is_primary.then(|| peers.demotion_of(&target.group, copy.alloc));
+                attempts.push(self.attempt(request, link, demotion));
                 next_attempt_at = Instant::now() + NEXT_ATTEMPT_AFTER;
                 is_due = false;
             }
@@ -179,7 +200,10 @@ impl Proxy {
                 continue;
             }
             if attempts.is_empty() && (is_refusal_final || give_up_at <= Instant::now()) {
-                return Err(io::Error::other(format!("{}: {error}", target.group.host_name(target.slot))));
+                return Err(io::Error::other(format!(
+                    "{}: {error}",
+                    target.group.host_name(target.selector)
+                )));
             }
 
             tokio::select! {
@@ -213,9 +237,13 @@ impl Proxy {
         &self,
         request: Connect,
         link: Option<Arc<Link>>,
+        demotion: Option<CancellationToken>,
     ) -> io::Result<Result<Upstream, Refusal>> {
         let Some((link, tls)) = link.zip(self.0.peers.tls.as_ref()) else {
-            return Ok(self.connect_locally(&request).await);
+            return Ok(self
+                .connect_locally(&request)
+                .await
+                .map(|upstream| Upstream { demotion, ..upstream }));
         };
 
         let alloc = request.alloc;
@@ -223,6 +251,11 @@ impl Proxy {
         let answer =
             reset.run_until_cancelled(tunnel::request(&mut stream, &Request::Connect(request))).await;
         let answer = answer.ok_or(io::ErrorKind::HostUnreachable)??;
-        Ok(answer.map(|()| Upstream { alloc, socket: stream, place: Place::Remote { _link: link, reset } }))
+        Ok(answer.map(|()| Upstream {
+            alloc,
+            socket: stream,
+            place: Place::Remote { _link: link, reset },
+            demotion,
+        }))
     }
 }

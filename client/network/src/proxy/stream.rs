@@ -15,7 +15,7 @@ use crate::tunnel::Socket;
 /// How long a closed stream waits for the copy to close its side, so that the copy sees no reset.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Fails when the copy's node dies, and counts as activity for a drain.
+/// Fails when the copy is demoted or its node dies, and counts as activity for a drain.
 pub struct UpstreamStream {
     /// `None` only while the stream is dropped.
     upstream: Option<Upstream>,
@@ -26,11 +26,8 @@ pub struct UpstreamStream {
 impl UpstreamStream {
     #[must_use]
     pub fn new(upstream: Upstream) -> Self {
-        let reset = match &upstream.place {
-            Place::Local(_) => None,
-            // Every poll locks the token, so the connections to one node must not share it.
-            Place::Remote { reset, .. } => Some(Box::pin(reset.child_token().cancelled_owned())),
-        };
+        // Every poll locks the token, so the connections to one node must not share it.
+        let reset = upstream.reset().map(|reset| Box::pin(reset.child_token().cancelled_owned()));
         Self { upstream: Some(upstream), reset, is_shut_down: false }
     }
 

@@ -7,12 +7,12 @@
 mod relay;
 mod socket;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use client_core::names::access::{Connect, Refusal};
+use client_core::names::{CopyStatus, CopyStatuses, changed_statuses};
 use pki::tls::{PeerStream, PeerTls};
 use proto::framing::Framing;
 use proto::ids::{AllocId, NodeId};
@@ -28,16 +28,16 @@ pub const SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_MESSAGE: usize = 1_024;
 const FRAMING: Framing = Framing::new(MAX_MESSAGE);
 /// The number of changes that always fit into one message.
-const MAX_CHANGES: usize = 64;
-/// The maximum number of ready allocations that a peer may announce.
-pub const MAX_READY: usize = 16_384;
+const MAX_CHANGES: usize = 24;
+/// The maximum number of allocations that a peer may announce.
+pub const MAX_ANNOUNCED: usize = 16_384;
 
 pub type Stream = PeerStream<Wire>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     Connect(Connect),
-    /// Subscribes to the node's ready allocations.
+    /// Subscribes to the readiness and the roles of the node's allocations.
     Link,
     /// Connects to the agent that waits for the volumes of a move, at the [`transfer_socket`] with this ID.
     Transfer(u64),
@@ -45,11 +45,11 @@ pub enum Request {
 
 pub type Answer = Result<(), Refusal>;
 
-/// A change of a node's ready allocations, or a heartbeat if it is empty. A link starts with the empty set.
+/// A change of a node's allocations, or a heartbeat if it is empty. A link starts with the empty set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
-    /// Allocations, and whether each is ready now.
-    pub changes: Vec<(AllocId, bool)>,
+    /// Allocations, each with its new status.
+    pub changes: Vec<(AllocId, CopyStatus)>,
     /// Whether the next message continues this change. The caller acknowledges only the last message, with one byte.
     pub has_more: bool,
 }
@@ -57,8 +57,8 @@ pub struct Announcement {
 impl Announcement {
     /// Returns the messages that turn `before` into `now`, or one heartbeat if the sets are equal.
     #[must_use]
-    pub fn between(before: &BTreeSet<AllocId>, now: &BTreeSet<AllocId>) -> Vec<Self> {
-        let changes: Vec<_> = before.symmetric_difference(now).map(|id| (*id, now.contains(id))).collect();
+    pub fn between(before: &CopyStatuses, now: &CopyStatuses) -> Vec<Self> {
+        let changes: Vec<_> = changed_statuses(before, now).collect();
         let mut parts: Vec<_> =
             changes.chunks(MAX_CHANGES).map(|part| Self { changes: part.to_vec(), has_more: true }).collect();
 
@@ -68,15 +68,15 @@ impl Announcement {
     }
 
     /// # Errors
-    /// Fails if the set grows beyond [`MAX_READY`].
-    pub fn apply(&self, ready: &mut BTreeSet<AllocId>) -> io::Result<()> {
-        for (alloc, is_ready) in &self.changes {
-            if !is_ready {
-                ready.remove(alloc);
-            } else if ready.len() < MAX_READY {
-                ready.insert(*alloc);
+    /// Fails if the set grows beyond [`MAX_ANNOUNCED`].
+    pub fn apply(&self, statuses: &mut CopyStatuses) -> io::Result<()> {
+        for (alloc, status) in &self.changes {
+            if *status == CopyStatus::default() {
+                statuses.remove(alloc);
+            } else if statuses.len() < MAX_ANNOUNCED {
+                statuses.insert(*alloc, *status);
             } else {
-                let message = format!("the peer announced more than {MAX_READY} allocations");
+                let message = format!("the peer announced more than {MAX_ANNOUNCED} allocations");
                 return Err(io::Error::other(message));
             }
         }
@@ -137,8 +137,10 @@ mod tests {
 
     #[tokio::test]
     async fn large_change_is_split_into_messages_that_fit() {
-        let ids =
-            |range: std::ops::Range<u64>| range.map(|id| AllocId(u64::MAX - id)).collect::<BTreeSet<_>>();
+        let longest = CopyStatus { is_ready: true, role: Some(proto::model::ReplicationRole::Unconfirmed) };
+        let ids = |range: std::ops::Range<u64>| {
+            range.map(|id| (AllocId(u64::MAX - id), longest)).collect::<CopyStatuses>()
+        };
         let (mut ready, now, mut bytes) = (ids(0..300), ids(200..700), Vec::new());
         for message in Announcement::between(&ready, &now) {
             write(&mut bytes, &message).await.unwrap();
@@ -157,8 +159,9 @@ mod tests {
     async fn oversized_message_and_oversized_set_are_errors() {
         let error = read::<Request>(&mut [0xff; 70_000].as_slice()).await.unwrap_err();
         assert!(error.to_string().contains("limit 1024"), "{error}");
-        let (mut ready, all) = (BTreeSet::new(), (0..=MAX_READY as u64).map(AllocId).collect());
+        let mut ready = CopyStatuses::new();
+        let all = (0..=MAX_ANNOUNCED as u64).map(|id| (AllocId(id), CopyStatus::READY)).collect();
         assert!(Announcement::between(&ready, &all).iter().any(|part| part.apply(&mut ready).is_err()));
-        assert_eq!(ready.len(), MAX_READY);
+        assert_eq!(ready.len(), MAX_ANNOUNCED);
     }
 }

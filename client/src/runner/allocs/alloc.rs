@@ -8,6 +8,7 @@ use client_core::alloc_status::alloc_state;
 use client_core::hold::PrepareFailure;
 use client_core::lifecycle::{self, has_ended};
 use client_core::retention::Leftovers;
+use client_core::role::role_of;
 use client_core::spec::Spec;
 use client_core::starts::{Inputs, Starts};
 use client_core::task_machine::{self, Now, Phase, TaskEvent, TaskPolicy};
@@ -27,6 +28,7 @@ use super::health::{self, AllocChecks};
 use super::log;
 use super::outbox::Outbox;
 use super::ports::ReservedPorts;
+use super::role::{self, RoleWatch};
 use super::templates::WatcherGuard;
 use super::view::{View, differs};
 use crate::clock::Clock;
@@ -137,6 +139,7 @@ pub(super) struct Alloc {
     pub(super) resuming: Option<super::resume::Resuming>,
     /// Health check state. `None` if no task has checks.
     pub(super) health: Option<Box<AllocChecks>>,
+    pub(super) role_watch: Option<RoleWatch>,
     /// Template watchers by task.
     pub(super) guard: BTreeMap<String, WatcherGuard>,
     /// Whether the running tasks were reattached instead of started by this agent process.
@@ -194,6 +197,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         reevaluate_at: None,
         resuming: None,
         health: None,
+        role_watch: None,
         guard: BTreeMap::new(),
         is_reattaching: true,
         is_superseded: false,
@@ -222,6 +226,7 @@ impl Alloc {
         self.apply_events(events).await;
         self.is_reattaching = false;
         loop {
+            self.sync_role_check();
             let describe_at = self.publish_description();
             self.advance_starts().await;
             let check_at = self.health.as_ref().and_then(|health| health.next_at());
@@ -239,6 +244,7 @@ impl Alloc {
                 },
                 Some(outcome) = self.operations.next() => self.handle_outcome(outcome).await,
                 finished = health::next(&mut self.health) => self.handle_check_result(finished).await,
+                (at, outcome) = role::next(&mut self.role_watch) => self.handle_role_result(at, outcome).await,
                 () = self.report_due.notified() => self.report(),
                 // The node's address may have changed.
                 Ok(()) = settings.changed() => { self.publish_services(); }
@@ -407,8 +413,13 @@ impl Alloc {
         });
         let ports = record.spec.ports.clone();
         let data = record.spec.data.clone();
-        let status =
-            AllocStatus { ports, data, ..AllocStatus::new(record.id, 0, record.state, tasks.collect()) };
+        let replication_role = role_of(group, &record.tasks);
+        let status = AllocStatus {
+            ports,
+            data,
+            replication_role,
+            ..AllocStatus::new(record.id, 0, record.state, tasks.collect())
+        };
         let status = self.with_registrations(status);
         self.watch_stops();
         self.release_dependencies();
@@ -418,6 +429,10 @@ impl Alloc {
             let is_assigned = self.record.released_at.is_none() && self.spec.one_off.is_none();
             if is_assigned && !self.record.flags.node_shutdown {
                 self.shared.outbox.put(AllocStatus { seq: self.seq, ..status });
+            } else if is_assigned && replication_role.is_some() {
+                // A halt is not reported. But the primary hands over, and the servers must not see two.
+                let before_halt = self.view.borrow().lasting_status().clone();
+                self.shared.outbox.put(AllocStatus { seq: self.seq, replication_role, ..before_halt });
             }
         }
         self.publish();

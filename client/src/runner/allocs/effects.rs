@@ -249,9 +249,13 @@ impl Alloc {
         let Some(spec) = self.spec.group.tasks.get(task) else { return };
         let stop = perform::stop(self.shared.tasks.clone(), id, spec.stop_signal, spec.stop_timeout);
         let (dependents_exited, deregistered) = (self.dependents_exited(), self.deregister(task));
+        let before_stop = self.before_stop(task);
         let (drained, task) = (self.drained(task), task.to_owned());
         self.operations.push(Box::pin(async move {
             tokio::join!(dependents_exited, deregistered, drained);
+            if let Some(command) = before_stop {
+                command.await;
+            }
             stop.await.map(|event| (task, event))
         }));
     }

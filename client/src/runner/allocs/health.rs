@@ -99,7 +99,6 @@ impl Alloc {
         let before =
             old.iter().flat_map(|old| &old.checks).map(|entry| (&*entry.spec, &entry.state)).collect();
         let id = attempt_id(self.record.id, name, task.attempt);
-        let dir = TaskDirs::new(&self.shared.tasks.store.alloc_dir(self.record.id), name).task;
         let has_builtin = self.shared.tasks.driver.has_health(&id);
         let now = self.shared.now();
         let new_entry = |(number, check_spec): (usize, TaskCheck)| {
@@ -113,13 +112,20 @@ impl Alloc {
             task_checks(&self.spec.group, name, has_builtin).into_iter().enumerate().map(new_entry).collect();
         task.health = aggregate(checks.iter().map(|entry| &entry.state), task.health.as_ref(), now);
         if !checks.is_empty() {
-            let environment = TaskEnvironment::new(&self.shared.tasks, &self.spec);
-            let target =
-                Arc::new(Target::new(self.spec.job_key(), id, task.pid, dir).with_environment(environment));
+            let target = Arc::new(self.check_target(name));
             let health = self.health.get_or_insert_default();
             health.tasks.insert(name.to_owned(), TaskChecks { target, checks });
         }
         self.note_traffic(name);
+    }
+
+    /// Returns the current attempt of a task, for checks and commands.
+    pub(super) fn check_target(&self, name: &str) -> Target {
+        let task = &self.record.tasks[name];
+        let id = attempt_id(self.record.id, name, task.attempt);
+        let dir = TaskDirs::new(&self.shared.tasks.store.alloc_dir(self.record.id), name).task;
+        let environment = TaskEnvironment::new(&self.shared.tasks, &self.spec);
+        Target::new(self.spec.job_key(), id, task.pid, dir).with_environment(environment)
     }
 
     /// Remembers if a running task may receive traffic, which makes the shutdown delay necessary.
@@ -220,7 +226,7 @@ impl Alloc {
 }
 
 /// Returns the address at which clients reach a port, which checks use too.
-fn address(shared: &Shared, spec: &Spec, id: &AttemptId, port: &str) -> Option<Address> {
+pub(super) fn address(shared: &Shared, spec: &Spec, id: &AttemptId, port: &str) -> Option<Address> {
     let number = *spec.ports.get(port)?;
     // Docker publishes no ports of a container that is on internal networks only.
     let networks =

@@ -22,6 +22,7 @@ mod ports;
 mod problems;
 pub mod reattach;
 mod resume;
+mod role;
 mod secrets;
 mod services;
 pub mod shutdown;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use client_core::lifecycle::has_ended;
 use client_core::names::Source;
 use client_core::names::local::{Attempt, Description, is_essential, readiness, uses_host_network};
+use client_core::role::role_of;
 use client_core::task_machine::{Phase, TaskState};
 use proto::model::Group;
 use proto::time::BootTime;
@@ -70,6 +71,8 @@ impl Alloc {
 
         let mut description = Description::new(&self.spec, attempts, node);
         description.alloc.is_slow = essential.flat_map(|name| checks(name)).any(|(_, state)| state.is_slow());
+        description.alloc.role = role_of(&self.spec.group, &record.tasks);
+        description.claim = self.claim();
         self.shared.tasks.local_allocs.put(record.id, description, is_ready);
     }
 

@@ -33,7 +33,7 @@ impl Alloc {
             let problem = (is_stopping && !self.awaits_dependents()).then(|| {
                 let message = "the task still runs after its stop timeout; it may be blocked in the kernel, \
                                or Docker or the executor may not be responding";
-                Problem::overdue(message, (delay + DEFAULT_DELAY).saturating_add(task.stop_timeout))
+                Problem::overdue(message, (delay + DEFAULT_DELAY).saturating_add(task.max_stop_time()))
             });
             self.shared.tasks.conditions.of(record.id).set(&name_of("stop", &self.spec, name), problem);
         }

@@ -59,8 +59,11 @@ impl View {
     /// Converts the snapshot for a registration request.
     #[must_use]
     pub fn to_wire(&self) -> v1::ReportedAlloc {
-        let status =
-            AllocStatus { origin: Some(Box::new(self.spec.origin())), ..self.lasting_status().clone() };
+        let status = AllocStatus {
+            origin: Some(Box::new(self.spec.origin())),
+            replication_role: self.status.replication_role,
+            ..self.lasting_status().clone()
+        };
         v1::ReportedAlloc {
             cluster_epoch: self.cluster_epoch.0,
             status: Some(status::to_wire(&status)),
@@ -80,6 +83,7 @@ pub(super) fn differs(before: &AllocStatus, after: &AllocStatus) -> bool {
     };
     before.state != after.state
         || before.ports != after.ports
+        || before.replication_role != after.replication_role
         || before.data != after.data
         || before.tasks.len() != after.tasks.len()
         || !before.tasks.iter().zip(&after.tasks).all(same)

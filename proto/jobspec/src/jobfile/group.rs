@@ -12,7 +12,7 @@ use super::scope::Scope;
 use super::syntax::{Syntax, boolean, duration, integer, keyword};
 use super::table::{Table, strings};
 use super::{
-    depends, files, networks, placement, ports, restart, routes, services, short_forms, task, update,
+    depends, files, networks, placement, ports, primary, restart, routes, services, short_forms, task, update,
 };
 use crate::validate::{COUNT, TASKS_HINT, TASKS_PER_GROUP};
 use crate::yaml::{Node, Reader, pairs};
@@ -44,6 +44,8 @@ keys!(GROUP_KEYS: Level::Group => Group {
     singleton: boolean(),
         "Never run two copies of the allocation at once; a disconnected node stops it after `disconnect.stop_after`, or after 10s by default";
     services(manual): Section(Level::Service).list(), "The group's services and their health checks";
+    primary(manual): Section(Level::Primary),
+        "A check that passes only on the primary; the group's name and routes lead to that copy";
     update(manual): Section(Level::Update),
         "How a new version replaces the allocations; overrides the job's `update` key by key";
     shutdown_delay: duration().optional(),
@@ -123,6 +125,7 @@ pub(super) fn group(
     // The defaults of a service depend on the tasks and the ports.
     group.services =
         table.get("services").map(|node| services::services(reader, node, &group)).unwrap_or_default();
+    group.primary = table.get_set("primary").and_then(|node| primary::primary(reader, node, &group));
     group
 }
 
@@ -204,6 +207,9 @@ pub(super) fn render_group(out: &mut YamlWriter, job: &Job, group: &Group, only_
         out.list_of("services", &group.services, |out, service| {
             out.nested_item(|out| services::render_service(out, group, service));
         });
+    }
+    if let Some(check) = &group.primary {
+        out.nested("primary", |out| primary::render(out, group, check));
     }
     if group.shutdown_delay.is_none() {
         out.comment(&format!("shutdown_delay: {}", show_duration(group.default_shutdown_delay())));

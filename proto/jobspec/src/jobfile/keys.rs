@@ -96,6 +96,7 @@ levels! {
     Service: "a service", services::SERVICE_KEYS;
     Check: "a check", services::CHECK_KEYS;
     CheckRestart: "`check_restart`", services::CHECK_RESTART_KEYS;
+    Primary: "`primary`", primary::PRIMARY_KEYS;
     Rlimit: "an rlimit", isolation::RLIMIT_KEYS;
     Isolate: "`isolate`", isolation::ISOLATE_KEYS;
     Update: "`update`", update::UPDATE_KEYS;

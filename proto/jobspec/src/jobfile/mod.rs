@@ -21,6 +21,7 @@ mod networks;
 mod paths;
 mod placement;
 mod ports;
+mod primary;
 mod restart;
 mod routes;
 mod runs;

@@ -90,7 +90,7 @@ fn service(reader: &mut Reader<'_>, node: &Node, group: &Group) -> Option<Servic
     }
     let table = Table::read(reader, node, &[Level::Service], "a service");
     let port = port(reader, &table, group);
-    let task = task(reader, &table, group, port.as_deref());
+    let task = task(reader, &table, group, port.as_deref(), "the service");
     let checks = match table.get_non_null("checks") {
         None => group.default_checks(port.as_deref()),
         Some(node) if node.as_text() == Some("none") => Vec::new(),
@@ -132,8 +132,14 @@ fn port(reader: &mut Reader<'_>, table: &Table<'_>, group: &Group) -> Option<Str
     reader.name(node, "port")
 }
 
-/// Decodes the service's task. Defaults to the task that listens on the port, or to the only main task.
-fn task(reader: &mut Reader<'_>, table: &Table<'_>, group: &Group, port: Option<&str>) -> Option<String> {
+/// Decodes the `task` of `owner`. Defaults to the task that listens on the port, or to the only main task.
+pub(super) fn task(
+    reader: &mut Reader<'_>,
+    table: &Table<'_>,
+    group: &Group,
+    port: Option<&str>,
+    owner: &str,
+) -> Option<String> {
     if let Some(node) = table.get_set("task") {
         return reader.name(node, "task");
     }
@@ -145,7 +151,11 @@ fn task(reader: &mut Reader<'_>, table: &Table<'_>, group: &Group, port: Option<
     // A group without a main task is reported by validation.
     if names.len() > 1 {
         let hint = format!("write `task: {}`; choose from {}", names[0], one_of(names.iter().copied()));
-        reader.missing(table.at, "the service needs a `task` because the group has several main tasks", hint);
+        reader.missing(
+            table.at,
+            format!("{owner} needs a `task` because the group has several main tasks"),
+            hint,
+        );
     }
     None
 }
@@ -160,7 +170,7 @@ fn check(reader: &mut Reader<'_>, node: &Node) -> Option<Check> {
 }
 
 /// Decodes the check's probe. Exactly one probe key must be set.
-fn probe(reader: &mut Reader<'_>, table: &Table<'_>) -> Option<Probe> {
+pub(super) fn probe(reader: &mut Reader<'_>, table: &Table<'_>) -> Option<Probe> {
     const KINDS: [&str; 6] = ["http", "tcp", "grpc", "script", "docker", "ttl"];
     let mut written = KINDS.into_iter().filter(|kind| table.get(kind).is_some());
     let Some(kind) = written.next() else {
@@ -187,7 +197,7 @@ fn probe(reader: &mut Reader<'_>, table: &Table<'_>) -> Option<Probe> {
             Some(Probe::Http(HTTP_KEYS.decode(reader, table, default)))
         }
         "grpc" => reader.text(node, "grpc").map(|service| Probe::Grpc(service.to_owned())),
-        "script" => Some(Probe::Script(script(reader, node))),
+        "script" => Some(Probe::Script(command(reader, node, "script"))),
         "ttl" => table.duration(reader, "ttl").map(Probe::Ttl),
         _ => match reader.bool(node, kind)? {
             true if kind == "tcp" => Some(Probe::Tcp),
@@ -201,9 +211,10 @@ fn lowercase_names(headers: BTreeMap<String, String>) -> BTreeMap<String, String
     headers.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect()
 }
 
-fn script(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
-    list(reader, node, "script", SCRIPT_HINT, |reader, item| {
-        let text = reader.text(item, "script")?;
+/// Decodes a program and its arguments, which run in a task.
+pub(super) fn command(reader: &mut Reader<'_>, node: &Node, key: &str) -> Vec<String> {
+    list(reader, node, key, &SCRIPT_HINT.replace("`script:", &format!("`{key}:")), |reader, item| {
+        let text = reader.text(item, key)?;
         // `${HOME}` is left to the shell. A dotted name is a minijob variable, which is not substituted in
         // scripts.
         let reference = parts(text).find_map(|part| match part {
@@ -211,7 +222,7 @@ fn script(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
             _ => None,
         });
         if let Some(name) = reference {
-            let message = format!("`script` does not support `${{{name}}}` interpolation");
+            let message = format!("`{key}` does not support `${{{name}}}` interpolation");
             let hint = "use the task's environment variables instead: `[sh, -c, \"curl -f localhost:$MINIJOB_PORT_HTTP\"]`";
             reader.error_within(item, "${", message, hint);
         }
@@ -244,7 +255,12 @@ fn render_register_in(out: &mut YamlWriter, key: &str, names: &[String]) {
 }
 
 fn render_check(out: &mut YamlWriter, check: &Check) {
-    match &check.probe {
+    render_probe(out, &check.probe);
+    CHECK_KEYS.print(out, check, &Check::new(check.probe.clone()));
+}
+
+pub(super) fn render_probe(out: &mut YamlWriter, probe: &Probe) {
+    match probe {
         Probe::Http(http) => {
             out.text("http", &http.path);
             HTTP_KEYS.print(out, http, &HttpProbe::get(String::new()));
@@ -255,5 +271,4 @@ fn render_check(out: &mut YamlWriter, check: &Check) {
         Probe::Ttl(ttl) => out.yaml("ttl", &show_duration(*ttl)),
         Probe::Script(words) => out.list("script", words),
     }
-    CHECK_KEYS.print(out, check, &Check::new(check.probe.clone()));
 }

@@ -10,7 +10,7 @@ use super::keys::{Level, keys, keywords};
 use super::scope::{EnvScope, Scope};
 use super::syntax::{Syntax, boolean, duration, integer, size, text, text_map};
 use super::table::{Table, is_unset, list, strings};
-use super::{artifacts, container, depends, files, isolation, paths, signal, templates};
+use super::{artifacts, container, depends, files, isolation, paths, services, signal, templates};
 use crate::validate::{ENV_PER_TASK, LOG_FILES, NICE, OOM_SCORE};
 use crate::yaml::{Node, Reader, Value, describe_node, pairs, quote};
 
@@ -48,6 +48,8 @@ keys!(TASK_KEYS: Level::Task => Task {
     stop_signal: Syntax::scalar(Text, signal::signal, |number| signal::show(*number)),
         "The signal that asks the task to stop (default: SIGTERM, or the image's stop signal)";
     stop_timeout: duration(), "Time between the stop signal and SIGKILL (default: 5s)";
+    before_stop: hook_command().omit_default(),
+        "A program and its arguments, run in the task before the stop signal, for at most `stop_timeout`";
     logs(manual): Section(Level::Logs), "Log rotation, retention and forwarding";
     rlimits(confinement.rlimits): isolation::rlimits(), "Resource limits by name (`nofile: 65536`)";
     nice(confinement.nice): integer(NICE).or_comment("inherited from the agent").unless(Node::is_null),
@@ -76,6 +78,14 @@ keys!(LIFECYCLE_KEYS: Level::Lifecycle => () {
         "When the task starts: before the main tasks, after they start, or after they stop";
     sidecar(manual): Bool, "Keep the task running alongside the main tasks, and stop it after them";
 });
+
+fn hook_command() -> Syntax<Vec<String>> {
+    Syntax::new(
+        Text.list(),
+        |reader, node, key| Some(services::command(reader, node, key)),
+        |out, key, words: &Vec<String>| out.list(key, words),
+    )
+}
 
 /// Decodes a task from a table that may also hold the keys of other levels. The caller decodes `restart` and `after`
 /// for tasks that are listed under `tasks`.
@@ -320,7 +330,7 @@ pub(super) fn render_task(out: &mut YamlWriter, task: &Task) {
     } else {
         print(out, &["stop_signal"]);
     }
-    print(out, &["stop_timeout"]);
+    print(out, &["stop_timeout", "before_stop"]);
     if out.should_write(task.logs != default.logs) {
         out.nested("logs", |out| LOGS_KEYS.print(out, &task.logs, &default.logs));
     }

@@ -52,6 +52,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group, is_colocat
         check_volumes(report, at.key("volumes"), group, is_colocated);
         check_tasks(report, at.key("tasks"), group);
         service::check(report, at.key("services"), group);
+        super::primary::check(report, at, group);
         networks::check(report, at.key("networks"), group);
         update::check(report, at, group, is_colocated);
     }

@@ -11,6 +11,7 @@ mod group;
 mod names;
 pub(crate) mod networks;
 mod placement;
+mod primary;
 mod report;
 mod routes;
 pub mod rules;

@@ -34,15 +34,7 @@ fn check_service(report: &mut Report, at: Path<'_>, service: &Service, group: &G
         let message = format!("{} is not a valid service name", quote(name));
         report.add(at.key("name"), message).hint(names::rule_hint(names::SERVICE_RULE, name));
     }
-    if let Some(port) = service.port.as_ref().filter(|port| !group.ports.contains_key(*port)) {
-        let known = || group.ports.keys().map(String::as_str);
-        let hint = match nearest(port, known()) {
-            Some(near) => did_you_mean(near),
-            None if group.ports.is_empty() => format!("add `ports: {{{port}: {{}}}}` next to `services`"),
-            None => format!("the group has {}", one_of(known())),
-        };
-        report.add(at.key("port"), format!("the group has no port {}", quote(port))).hint(hint);
-    }
+    check_port(report, at, service.port.as_ref(), group, "services");
     if let Address::At(address) = service.address
         && address.to_canonical().is_unspecified()
     {
@@ -76,6 +68,19 @@ fn check_service(report: &mut Report, at: Path<'_>, service: &Service, group: &G
     }
 }
 
+/// Reports a `port` under `key` that the group does not have.
+pub(super) fn check_port(report: &mut Report, at: Path<'_>, port: Option<&String>, group: &Group, key: &str) {
+    if let Some(port) = port.filter(|port| !group.ports.contains_key(*port)) {
+        let known = || group.ports.keys().map(String::as_str);
+        let hint = match nearest(port, known()) {
+            Some(near) => did_you_mean(near),
+            None if group.ports.is_empty() => format!("add `ports: {{{port}: {{}}}}` next to `{key}`"),
+            None => format!("the group has {}", one_of(known())),
+        };
+        report.add(at.key("port"), format!("the group has no port {}", quote(port))).hint(hint);
+    }
+}
+
 fn check_tags(report: &mut Report, at: Path<'_>, service: &Service, group: &Group) {
     for (key, tags) in [("tags", &service.tags), ("canary_tags", &service.canary_tags)] {
         report.list(at.key(key), tags, TAGS_PER_SERVICE, |report, at, tag| {
@@ -92,7 +97,15 @@ fn check_tags(report: &mut Report, at: Path<'_>, service: &Service, group: &Grou
 }
 
 fn check_health_check(report: &mut Report, at: Path<'_>, check: &Check) {
-    match &check.probe {
+    check_probe(report, at, &check.probe);
+    report.min_duration(at.key("interval"), check.interval, Check::MIN_INTERVAL);
+    report.min_duration(at.key("timeout"), check.timeout, Check::MIN_TIMEOUT);
+    report.integer(at.key("success"), check.success, CHECK_THRESHOLD);
+    report.integer(at.key("failures"), check.failures, CHECK_THRESHOLD);
+}
+
+pub(super) fn check_probe(report: &mut Report, at: Path<'_>, probe: &Probe) {
+    match probe {
         Probe::Http(http) => check_http(report, at, http),
         Probe::Script(words) => check_command(report, at, "script", words, SCRIPT_HINT),
         Probe::Grpc(service) if !rules::is_http_value(service) => {
@@ -103,10 +116,6 @@ fn check_health_check(report: &mut Report, at: Path<'_>, check: &Check) {
         }
         Probe::Grpc(_) | Probe::Tcp | Probe::Docker => {}
     }
-    report.min_duration(at.key("interval"), check.interval, Check::MIN_INTERVAL);
-    report.min_duration(at.key("timeout"), check.timeout, Check::MIN_TIMEOUT);
-    report.integer(at.key("success"), check.success, CHECK_THRESHOLD);
-    report.integer(at.key("failures"), check.failures, CHECK_THRESHOLD);
 }
 
 fn check_http(report: &mut Report, at: Path<'_>, http: &HttpProbe) {

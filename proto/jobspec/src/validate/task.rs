@@ -50,6 +50,13 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
     if task.stop_signal != task.default_stop_signal() {
         report.integer(at.key("stop_signal"), task.stop_signal, 1..=rules::SIGNAL_MAX.into());
     }
+    if !task.before_stop.is_empty() {
+        check_command(report, at, "before_stop", &task.before_stop, "write `before_stop: [PROGRAM, ARGS..]`");
+        if task.stop_timeout.is_zero() {
+            let message = "`before_stop` cannot run, because `stop_timeout` is 0";
+            report.add(at.key("before_stop"), message).hint("write `stop_timeout: 10s`").at_key();
+        }
+    }
     let logs = at.key("logs");
     report.integer(logs.key("max_files"), task.logs.max_files, LOG_FILES);
     report.min_size(logs.key("max_file_size"), task.logs.max_file_bytes, rules::MIN_LOG_FILE_BYTES);

@@ -343,7 +343,9 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let jobs: Vec<_> = state.jobs.values().filter(|it| it.runs.cursor.is_none()).collect();
     let rollouts = jobs.iter().flat_map(|record| super::rollouts::conditions(state, record, now));
     let memory = state.jobs.values().filter_map(|record| super::memory::oom_kills(state, record, now));
-    let troubles = lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts).chain(memory);
+    let failovers = jobs.iter().filter_map(|record| super::failover::condition(state, record, now));
+    let troubles =
+        lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts).chain(memory).chain(failovers);
     let secrets = jobs.iter().filter_map(|it| super::rollouts::outdated_secrets(state, it, now));
     let external =
         nodes().flat_map(|node| external_services_down(state, node)).chain(super::links::findings(state));

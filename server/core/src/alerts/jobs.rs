@@ -49,6 +49,8 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
     let mut found = job_problems(state, record, &counts, now);
     // The node's alert reports the interruption of a batch task that is retried.
     found.retain(|problem| problem.kind != AlertKind::NodeRestarted);
+    // An election is reported only when it is overdue.
+    found.retain(|problem| !problem.is_role_fault() || problem.health == Health::Failing);
     // The `oom` alert reports killed workers.
     found.retain(|problem| !problem.id.ends_with(health::KILLED_WORKERS));
     let of_groups = counts.iter().flat_map(|(name, counts)| {
@@ -171,7 +173,7 @@ impl Evaluation<'_> {
             let cause = || self.cause(found);
             match found.health {
                 Health::Failing => Some(ObservedCause {
-                    is_outage: is_down || found.kind == AlertKind::RouteFailing,
+                    is_outage: is_down || found.kind == AlertKind::RouteFailing || found.is_role_fault(),
                     ..cause()
                 }),
                 Health::Waiting => {

@@ -4,6 +4,7 @@
 mod causes;
 pub mod clock_skew;
 pub mod conditions;
+mod failover;
 pub mod hosts;
 mod interruptions;
 mod jobs;

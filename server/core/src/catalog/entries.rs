@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::catalog::{CopyEntry, CopyFault, GroupEntry, GroupKey, NodeEntry, ServiceEntry};
 use proto::ids::{AllocId, NodeId};
-use proto::model::{AllocState, CheckResult, Desired, Group, Network, Service, TaskPhase};
+use proto::model::{AllocState, CheckResult, Desired, Group, Network, ReplicationRole, Service, TaskPhase};
 
 use crate::state::{Alloc, State};
 
@@ -35,6 +35,7 @@ pub(super) fn group_entry(state: &State, key: &GroupKey) -> Option<GroupEntry> {
     Some(GroupEntry {
         address: addresses.map(|(address, _)| address),
         slots: addresses.map(|(_, slots)| slots.to_vec()).unwrap_or_default(),
+        replicas: state.addresses.of_replicas(key),
         container_names: spec.map(container_names).unwrap_or_default(),
         networks: spec.map(private_networks).unwrap_or_default(),
         cluster_networks: spec.map(cluster_networks).unwrap_or_default(),
@@ -132,6 +133,7 @@ pub(super) fn has_same_entry(old: &Alloc, new: &Alloc) -> bool {
     old.state == new.state
         && old.desired == new.desired
         && old.role == new.role
+        && old.replication_role == new.replication_role
         && old.lost == new.lost
         && old.version == new.version
         && old.fails_requests() == new.fails_requests()
@@ -163,11 +165,12 @@ fn service_entry(state: &State, alloc: &Alloc, spec: &Group, service: &Service) 
 
     let has_canary_tags = alloc.is_canary() && !service.canary_tags.is_empty();
     let tags = if has_canary_tags { &service.canary_tags } else { &service.tags };
+    let role_tag = alloc.replication_role.and_then(ReplicationRole::tag);
     Some(ServiceEntry {
         name: spec.service_name(&alloc.job, &alloc.group, service),
         address,
         port,
-        tags: tags.clone(),
+        tags: tags.iter().cloned().chain(role_tag.map(str::to_owned)).collect(),
         meta: service.meta.clone(),
     })
 }

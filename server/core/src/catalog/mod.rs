@@ -19,7 +19,7 @@ use proto::catalog::{CopyEntry, GroupKey, Update};
 use proto::encoding::encode;
 use proto::ids::{AllocId, NodeId};
 
-use crate::state::{Alloc, JobRecord, State};
+use crate::state::{Addresses, Alloc, JobRecord, State};
 
 /// Once the catalog has this size, a copy whose row exceeds [`LARGE_ROW_BYTES`] is listed without its services. Each copy
 /// repeats the tags and metadata of its group, so one job could otherwise make the catalog too large to send.
@@ -250,7 +250,8 @@ fn group_of(alloc: &Alloc) -> GroupKey {
 
 /// Returns the groups whose addresses have changed, and those of the jobs that have another specification.
 fn changed_groups(old: &State, new: &State) -> BTreeSet<GroupKey> {
-    let mut groups: BTreeSet<GroupKey> = changed_keys(&old.addresses.groups, &new.addresses.groups).collect();
+    let mut groups: BTreeSet<GroupKey> =
+        changed_keys(&old.addresses.groups, &new.addresses.groups).map(Addresses::owner_of).collect();
 
     let spec = |record: &JobRecord| Arc::as_ptr(&record.current().job);
     let jobs =

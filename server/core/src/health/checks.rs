@@ -8,7 +8,7 @@ use proto::time::Timestamp;
 use proto::view::Health;
 
 use super::{JobProblem, KILLED_WORKERS, NETWORK, task_label};
-use crate::state::{Alloc, JobRecord, State};
+use crate::state::{Alloc, JobRecord, RoleFault, State};
 
 /// A service with repeated OOM kills is healthy again after this time without one.
 const OOM_RECOVERY_TIME: Duration = Duration::from_secs(120);
@@ -101,4 +101,20 @@ pub(super) fn killed_workers(state: &State, record: &JobRecord, now: Timestamp) 
         }
     }
     causes
+}
+
+/// Returns a cause for each group whose name leads to no confirmed primary. It is pending while an election may take.
+pub(super) fn role_faults(state: &State, record: &JobRecord, now: Timestamp) -> Vec<JobProblem> {
+    let describe = |group: &String| {
+        let problem = state.role_problem(record, group)?;
+        let health = if now < problem.tolerated_until { Health::Pending } else { Health::Failing };
+        let kind = match problem.fault {
+            RoleFault::NoPrimary => AlertKind::NoPrimary,
+            RoleFault::MultiplePrimaries => AlertKind::MultiplePrimaries,
+        };
+
+        let cause = JobProblem::new(health, Some(problem.since), problem.message);
+        Some(JobProblem { kind, id: group.clone(), group: group.clone(), ..cause })
+    };
+    record.groups.keys().filter_map(describe).collect()
 }

@@ -130,7 +130,12 @@ pub(crate) fn job_problems(
     if record.current().job.has_runs() {
         return runs::causes(state, record, counts_by_group, now.max(state.now));
     }
-    let mut causes = failures(state, record, now.max(state.now));
+
+    // A missing primary comes first, because it often makes the replicas unhealthy too.
+    let (mut causes, elections): (Vec<_>, Vec<_>) = checks::role_faults(state, record, now)
+        .into_iter()
+        .partition(|cause| cause.health == Health::Failing);
+    causes.extend(failures(state, record, now.max(state.now)));
     causes.iter_mut().for_each(|cause| cause.add_data_advice(state));
     causes.extend(checks::killed_workers(state, record, now));
     causes.extend(doubled_slots(state, record, now));
@@ -138,6 +143,7 @@ pub(crate) fn job_problems(
     causes.extend(checks::overdue(state, record));
     causes.extend(checks::link_faults(state, record));
     causes.extend(pending_causes(state, record, counts_by_group));
+    causes.extend(elections);
     causes
 }
 

@@ -45,6 +45,10 @@ impl JobProblem {
         }
     }
 
+    pub(crate) const fn is_role_fault(&self) -> bool {
+        matches!(self.kind, AlertKind::NoPrimary | AlertKind::MultiplePrimaries)
+    }
+
     /// Attributes the cause to an allocation. `failure` must not contain output, times or counters.
     pub(super) fn of(self, alloc: &Alloc, task: Option<&str>, failure: &str) -> Self {
         let path = task.map_or(String::new(), |task| format!("/{task}"));
@@ -62,9 +66,14 @@ impl JobProblem {
         let Some(alloc) = self.alloc.and_then(|id| state.allocs.get(id)) else { return };
         if self.kind == AlertKind::DataMissing {
             let slot = JobKey::new(&alloc.job.namespace, alloc.name());
+            let record = state.jobs.get(&alloc.job);
+            let remedy = if record.is_some_and(|record| state.has_working_primary(record, &alloc.group)) {
+                "let this replica copy the primary again, starting".to_owned()
+            } else {
+                format!("restore a backup with `minijob volume restore {slot} --from FILE`, or start")
+            };
             self.next = format!(
-                "; mount its disk and run `minijob restart {slot}`, or restore a backup with \
-                 `minijob volume restore {slot} --from FILE`, or start on what the volume holds now with \
+                "; mount its disk and run `minijob restart {slot}`, or {remedy} on what the volume holds now with \
                  `minijob volume accept {slot}`"
             );
             self.next_summary.clone_from(&self.next);

@@ -207,6 +207,11 @@ impl Progress {
         let counts = |alloc: &&Alloc| {
             alloc.is_active() && (accepts_outdated || current.has_spec_of(alloc)) && is_ready(alloc)
         };
+        if dependency.condition == Condition::Healthy && spec.is_some_and(|spec| spec.primary.is_some()) {
+            // Clients need only the primary, and must be able to start while a replica's host is down.
+            let ready = usize::from(state.primary_of(record, name).filter(counts).is_some());
+            return Self { group: name.to_owned(), desired: 1, ready, exhausted: 0 };
+        }
         let memory = record.group(name);
         let DesiredSlots { slots, done } = desired_slots(state, record, name);
         // The allocations beyond a lower count are never updated.

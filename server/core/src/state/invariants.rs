@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use proto::catalog::GroupKey;
+use proto::catalog::{GroupKey, Selector};
 use proto::ids::{AllocId, NodeId};
 use proto::model::{Desired, Group, Port, Resources, RunStatus};
 
@@ -317,11 +317,15 @@ impl State {
         }
         let needs = self.jobs.iter().flat_map(|(_, record)| needs(&record.current().job));
         let lacking = needs.filter(|(group, count)| self.addresses.missing(group, *count) > 0);
-        violations.extend(lacking.map(|(group, _)| format!("{} lacks an address", group.host_name(None))));
+        violations.extend(
+            lacking.map(|(group, _)| format!("{} lacks an address", group.host_name(Selector::Group))),
+        );
         let leaked = self.addresses.groups.keys().filter(|GroupKey { job, .. }| {
             self.jobs.get(job).is_some() == self.addresses.removed_jobs.contains(job)
         });
-        violations.extend(leaked.map(|group| format!("the address of {} has no job", group.host_name(None))));
+        violations.extend(
+            leaked.map(|group| format!("the address of {} has no job", group.host_name(Selector::Group))),
+        );
         violations
     }
 

@@ -37,6 +37,7 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&Resched
             Role::Replacement(_) => AllocRole::Replacement,
             Role::Leaving => AllocRole::Leaving,
         },
+        replication_role: alloc.current_role(),
         canary: alloc.is_canary(),
         held: alloc.is_held(),
         node: alloc.node,

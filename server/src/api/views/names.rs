@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::catalog::{GroupKey, TURNED_OFF, UNREACHABLE_PREFIX};
+use proto::catalog::{GroupKey, Selector, TURNED_OFF, UNREACHABLE_PREFIX};
 use proto::ids::JobKey;
-use proto::model::{Group, NodeIdentity, Protocol};
+use proto::model::{Group, NodeIdentity, Protocol, ReplicationRole};
 use proto::names::{MAX_NAME_LEN, group_name};
-use proto::view::{ExplanationLine, ServiceName, ServiceNameList, SlotName};
+use proto::view::{ExplanationLine, RoleNames, ServiceName, ServiceNameList, SlotName};
 use server_core::catalog::copy_entry;
 use server_core::scheduler::desired_slots;
 use server_core::state::{Alloc, JobRecord, NodeRecord, State, list_some};
@@ -51,7 +51,8 @@ pub(super) fn of_job<'r>(state: &State, record: &'r JobRecord) -> BTreeMap<&'r s
         let CopyCounts { healthy, total } = counts.get(group).copied().unwrap_or_default();
         let desired = if record.stopped { 0 } else { desired_slots(state, record, group).slots };
         Some(ServiceName {
-            name: key.host_name(None),
+            name: key.host_name(Selector::Group),
+            roles: spec.primary.as_ref().and_then(|_| role_names(state, record, &key)),
             namespace: key.job.namespace,
             job: key.job.name,
             group: key.group,
@@ -69,6 +70,17 @@ pub(super) fn of_job<'r>(state: &State, record: &'r JobRecord) -> BTreeMap<&'r s
 
     let groups = record.current().job.groups.iter();
     groups.filter_map(|(group, spec)| Some((group.as_str(), name(group, spec)?))).collect()
+}
+
+fn role_names(state: &State, record: &JobRecord, key: &GroupKey) -> Option<RoleNames> {
+    let is_healthy_replica =
+        |alloc: &&Alloc| alloc.is_passing() && alloc.current_role() == Some(ReplicationRole::Replica);
+    Some(RoleNames {
+        primary: state.primary_of(record, &key.group).map(Alloc::name),
+        replicas_name: key.host_name(Selector::Replicas),
+        replicas_address: state.addresses.of_replicas(key)?,
+        healthy_replicas: state.active_allocs(record, &key.group).filter(is_healthy_replica).count() as u32,
+    })
 }
 
 fn count_copies<'s>(state: &'s State, record: &JobRecord) -> BTreeMap<&'s str, CopyCounts> {
@@ -125,10 +137,11 @@ fn slots(state: &State, record: &JobRecord, group: &str) -> Vec<SlotName> {
         let alloc = alloc.filter(|alloc| copy_entry(state, alloc).is_some());
         SlotName {
             index,
-            name: resolves.then(|| key.host_name(Some(index))),
+            name: resolves.then(|| key.host_name(Selector::Slot(index))),
             address: *address,
             node_name: alloc.map(|alloc| state.node_name(alloc.node)),
             healthy: alloc.is_some_and(Alloc::is_passing),
+            replication_role: alloc.and_then(Alloc::current_role),
         }
     };
     (0..count).zip(addresses).map(slot).collect()

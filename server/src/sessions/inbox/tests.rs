@@ -58,6 +58,7 @@ fn oversized_report_loses_only_its_output() {
     };
     let tasks: Vec<_> = (0..100).map(task).collect();
     let report = v1::AllocStatus {
+        replication_role: 0,
         id: 1,
         seq: 2,
         state: v1::AllocState::Failed.into(),

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use askama::Template;
 use proto::links;
+use proto::model::ReplicationRole;
 use proto::view::{AllocRole, AllocView, DesiredState, TaskPhaseView};
 
 use super::{Badge, Prose, Time, job_name};
@@ -42,14 +43,15 @@ impl<'a> AllocTable<'a> {
     }
 }
 
-/// Returns a word for a live allocation that is about to enter or leave its slot.
-fn transition(alloc: &AllocView) -> Option<&'static str> {
+/// Returns a word for a live allocation that is about to enter or leave its slot, or else its replication role.
+fn tag_of(alloc: &AllocView) -> Option<&'static str> {
     match alloc.role {
         _ if alloc.state.is_terminal() => None,
         _ if alloc.desired == DesiredState::Stop => Some("being stopped"),
         _ if alloc.canary => Some("canary"),
         AllocRole::Replacement => Some("replacement"),
-        _ => alloc.draining.then_some("draining"),
+        _ if alloc.draining => Some("draining"),
+        _ => alloc.replication_role.and_then(ReplicationRole::label),
     }
 }
 

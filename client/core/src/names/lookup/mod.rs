@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jobspec::template::{Instance, Lookup, LookupResult, LookupResults, ServiceQuery};
-use proto::catalog::{Catalog, GroupEntry, GroupKey};
+use proto::catalog::{Catalog, GroupEntry, GroupKey, Selector};
 use proto::ids::JobKey;
 use proto::model::service::name_in_namespace;
 use proto::time::BootTime;
@@ -134,7 +134,7 @@ impl<'a> Call<'a> {
         };
         Some(format!(
             "`{name}` is a group and not a service; connect to `{}`, or {alternative}",
-            key.host_name(None)
+            key.host_name(Selector::Group)
         ))
     }
 

@@ -1,5 +1,6 @@
 //! Tests of several proxies over loopback.
 
+mod roles;
 mod streams;
 mod testing;
 

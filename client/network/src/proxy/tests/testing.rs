@@ -84,6 +84,7 @@ fn alloc(addresses: Vec<SocketAddr>) -> LocalAlloc {
         slot: 0,
         is_ready: true,
         is_slow: false,
+        role: None,
         access: Default::default(),
         ports: [(PORT, LocalPort { addresses, is_published: false })].into(),
         containers: vec![],
@@ -212,7 +213,7 @@ impl Cluster {
     }
 
     pub async fn wait_for_candidates(&self, count: usize) {
-        let target = proto::catalog::Target { group: key(), slot: None };
+        let target = proto::catalog::Target { group: key(), selector: proto::catalog::Selector::Group };
         until(|| self.nodes[0].proxy.0.peers.candidates(&target).len() == count).await;
     }
 

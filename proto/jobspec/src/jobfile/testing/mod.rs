@@ -370,6 +370,11 @@ fn task() -> BoxedStrategy<Task> {
                 resources,
                 stop_signal,
                 stop_timeout,
+                before_stop: if critical && !stop_timeout.is_zero() {
+                    vec!["hand-over".into(), "--now".into()]
+                } else {
+                    Vec::new()
+                },
                 logs,
                 lifecycle,
                 critical,

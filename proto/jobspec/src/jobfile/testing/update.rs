@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use proptest::{option, sample};
-use proto::model::{Group, JobType, Migrate, OnCrash, Order, Update};
+use proto::model::{Group, JobType, Migrate, OnCrash, Order, Probe, RoleCheck, Update};
 
 use super::millis;
 
@@ -39,7 +39,7 @@ pub(super) fn with_policies(group: impl Strategy<Value = Group>) -> impl Strateg
         if group.kind == JobType::Service {
             group.migrate = migrate;
         }
-        let Some(update) = update.filter(|_| !group.kind.is_batch()) else { return group };
+        let Some(update) = update.filter(|_| !group.kind.is_batch()) else { return with_primary(group) };
         group.update = update;
         let has_static_port = group.ports.values().any(|port| port.number.is_some());
         if has_static_port || group.has_fence() {
@@ -53,4 +53,14 @@ pub(super) fn with_policies(group: impl Strategy<Value = Group>) -> impl Strateg
         }
         group
     })
+}
+
+/// Gives a service with the default `update` policy a `primary` check, which excludes most other policies.
+fn with_primary(mut group: Group) -> Group {
+    if let Some(service) = group.services.first().filter(|_| group.kind == JobType::Service) {
+        let probe = Probe::Script(vec!["is-primary".into()]);
+        group.primary = Some(Box::new(RoleCheck::new(probe, service.task.clone(), None)));
+        group.migrate.max_parallel = 1;
+    }
+    group
 }

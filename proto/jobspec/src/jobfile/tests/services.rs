@@ -149,3 +149,15 @@ fn settings_of_the_name_update_in_place() {
     assert!(group("").can_update_in_place(&changed));
     assert_eq!(changed.listen_port("http", 20_000), 20_000, "a process listens on the node's port");
 }
+
+#[test]
+fn primary_check_has_the_defaults_of_its_probe() {
+    let check = |text: &str| {
+        let group = group(&format!("name: db\ncommand: x\nports: {{api: {{}}}}\nprimary: {text}"));
+        let check = group.primary.expect("a check");
+        (check.port, check.interval.as_millis())
+    };
+    assert_eq!(check("{http: /primary, method: HEAD}"), (Some("api".into()), 500));
+    assert_eq!(check("{tcp: true, interval: 100ms, timeout: 5s}"), (Some("api".into()), 100));
+    assert_eq!(check("{script: [is-primary]}"), (None, 1_000));
+}

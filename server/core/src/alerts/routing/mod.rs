@@ -373,8 +373,9 @@ impl Router<'_> {
             alert.reason = reason;
         }
         let mut channels: BTreeSet<String> = alert.channels.keys().cloned().collect();
-        // A restart is over when it is reported. Only Alertmanager needs its resolution.
-        channels.retain(|name| alert.kind != AlertKind::NodeRestarted || is_alertmanager(self.file, name));
+        // Only Alertmanager needs the resolution of an incident that is over when it is reported.
+        let was_over = matches!(alert.kind, AlertKind::NodeRestarted | AlertKind::Failover);
+        channels.retain(|name| !was_over || is_alertmanager(self.file, name));
         if !channels.is_empty() {
             // Channels that received the alert receive its resolution. During a mute or quiet hours it
             // is sent silently.

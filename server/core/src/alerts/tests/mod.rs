@@ -3,6 +3,7 @@
 mod interruptions;
 mod maintenance;
 mod memory;
+mod roles;
 mod runs;
 mod tokens;
 
@@ -119,15 +120,7 @@ impl Cluster {
         let mut tasks = self.world.alloc(id).tasks.to_vec();
         change(&mut tasks[0]);
         self.seq += 1;
-        AllocStatus {
-            origin: None,
-            data: BTreeMap::new(),
-            id,
-            seq: self.seq,
-            state: AllocState::Running,
-            tasks,
-            ports: BTreeMap::new(),
-        }
+        AllocStatus::new(id, self.seq, AllocState::Running, tasks)
     }
 
     fn report(&mut self, id: AllocId, change: impl FnOnce(&mut TaskStatus)) {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use proto::ids::NodeId;
+use proto::ids::{JobKey, NodeId};
+use proto::names::alloc_name;
 
 use crate::scheduler::capacity::ProposedCapacity;
 use crate::scheduler::filter::{FilterReason, Request};
 use crate::scheduler::reconcile::SlotRequest;
-use crate::state::JobRecord;
+use crate::state::{JobRecord, State};
 
 /// The maximum number of nodes named in one message.
 const NODES_NAMED: usize = 3;
@@ -65,9 +66,13 @@ pub(crate) fn advice(
     let key = &record.key;
     let first = match reason {
         FilterReason::Down => {
-            return Some(format!(
-                "restart the agent on {name}; if the host will not return, restore a backup with `minijob volume restore {key} --from FILE`"
-            ));
+            let remedy = match lost_replica(capacity.state, record, &request.group, bound_node) {
+                Some(slot) => {
+                    format!("replace this replica with an empty one: `minijob volume release {slot}`")
+                }
+                None => format!("restore a backup with `minijob volume restore {key} --from FILE`"),
+            };
+            return Some(format!("restart the agent on {name}; if the host will not return, {remedy}"));
         }
         FilterReason::Cordoned if capacity.state.nodes.is_draining(bound_node) => {
             format!("run `minijob node drain {name} --cancel` to let it start there")
@@ -80,6 +85,16 @@ pub(crate) fn advice(
         _ => format!("check the node's resource usage with `minijob node status {name}`"),
     };
     Some(format!("{first}; or move it with its data: `minijob volume move {key} NODE`"))
+}
+
+/// Returns the name of the slot that is bound to `node`, if a primary on another node has the group's data.
+fn lost_replica(state: &State, record: &JobRecord, group: &str, node: NodeId) -> Option<JobKey> {
+    if !state.has_working_primary(record, group) {
+        return None;
+    }
+
+    let index = (0..record.count(group)).find(|index| record.bound_node(group, *index) == Some(node))?;
+    Some(JobKey::new(&record.key.namespace, alloc_name(&record.key.name, group, index)))
 }
 
 /// Returns the name of the bound node and the reason why the request does not fit there.

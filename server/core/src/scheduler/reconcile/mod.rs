@@ -13,6 +13,7 @@ mod lost;
 mod missing;
 mod outcome;
 mod rebalance;
+mod roles;
 mod rollout;
 mod runs;
 mod successors;

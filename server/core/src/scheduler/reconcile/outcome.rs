@@ -8,7 +8,7 @@ use proto::time::Timestamp;
 use proto::units::show_duration;
 
 use super::group::GroupView;
-use super::{GroupDiff, ungated};
+use super::{GroupDiff, roles, ungated};
 use crate::scheduler::dependencies;
 use crate::state::{Alloc, Blocked, Blocker, JobRecord, Phase, RolloutReason, RolloutStep, State};
 
@@ -20,6 +20,8 @@ pub(in crate::scheduler) enum Progress {
     Done,
     /// All allocations are updated, but old ones are still stopping.
     Finishing,
+    /// All allocations are updated, but the group has no single primary.
+    Electing,
     /// The group is a step whose allocation is running. Only its `max_run` limits it.
     StepRunning,
     /// Allocations are being placed, started or stopped.
@@ -78,6 +80,8 @@ impl GroupView<'_> {
             self.unfinished_progress(is_unreachable, diff)
         } else if self.leaving.iter().any(is_replaced) {
             Progress::Finishing
+        } else if self.awaits_primary() {
+            Progress::Electing
         } else {
             Progress::Done
         };
@@ -143,6 +147,11 @@ fn next_step(
     if diffs.iter().all(|diff| diff.progress == Progress::Done) {
         return Some(RolloutStep::Succeed);
     }
+
+    let mut electing = diffs.iter_mut().filter(|diff| diff.progress == Progress::Electing);
+    if let Some(cause) = electing.find_map(|diff| roles::missed_election(state, record, diff, now)) {
+        return Some(RolloutStep::Fail(cause));
+    }
     if !current.deployment.is_gated() {
         return ungated::next_step(state, record, diffs.last_mut()?, now);
     }
@@ -187,7 +196,7 @@ fn stop_time(state: &State, record: &JobRecord) -> Duration {
 pub(crate) fn stop_time_of(spec: &Group) -> Duration {
     let delay = spec.shutdown_delay.unwrap_or_else(|| spec.default_shutdown_delay());
     let delay = delay.max(spec.drain_timeout.unwrap_or(Group::DEFAULT_DRAIN_TIMEOUT));
-    spec.tasks.values().map(|task| task.stop_timeout).fold(delay, Duration::saturating_add)
+    spec.tasks.values().map(|task| task.max_stop_time()).fold(delay, Duration::saturating_add)
 }
 
 /// Returns the cause if a group has missed its progress deadline.

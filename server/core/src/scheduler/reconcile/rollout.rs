@@ -121,7 +121,8 @@ impl<'a> GroupView<'a> {
     /// Decides about a replacement whose slot has an active occupant. `counted` occupants count as healthy.
     fn verdict_beside(&self, old: &Alloc, new: &Alloc, replacement: Replacement, counted: usize) -> Verdict {
         let Replacement { cause, stage } = replacement;
-        let is_needed = self.needs(old, cause);
+        // A replica may have become the primary since its replacement began.
+        let is_needed = self.needs(old, cause) && !self.awaits_replicas(old, cause);
         let has_other_occupant = new.previous != Some(old.id) && (new.is_held() || old.fence.is_some());
         // A healthy replacement may as well finish, even if its drain was canceled.
         if has_other_occupant || !(is_needed || (cause == RolloutReason::Drain && new.healthy)) {
@@ -237,6 +238,7 @@ impl<'a> GroupView<'a> {
         for (cause, mut occupants) in candidates {
             let drain_began =
                 |old: &Alloc| self.state.nodes.get(&old.node)?.drain.as_ref().map(|it| it.started_at);
+            occupants.retain(|old| !self.awaits_replicas(old, cause));
             occupants.sort_by_key(|old| (old.healthy, drain_began(old), old.index));
             let (mut busy, mut replacing) = self.busy_slots(cause, requests.diff);
             let awaits_new = self.awaits_new();

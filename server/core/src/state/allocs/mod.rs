@@ -4,5 +4,6 @@ pub(super) mod apply;
 pub(super) mod observation;
 pub(super) mod plan;
 pub(super) mod record;
+pub(super) mod roles;
 pub(super) mod touched;
 pub(super) mod unknown;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::encoding::{is_default, optional_millis};
 use proto::ids::{AllocId, Generation, JobKey, JobVersion, NodeId, Revision};
-use proto::model::{AllocState, Desired, Group, Resources, TaskStatus};
+use proto::model::{AllocState, Desired, Group, ReplicationRole, Resources, TaskStatus};
 use proto::names::alloc_name;
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,9 @@ pub struct Alloc {
     pub state: AllocState,
     /// The task statuses that the agent last reported.
     pub tasks: Arc<[TaskStatus]>,
+    /// The role that the agent last reported. See [`Self::current_role`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub replication_role: Option<ReplicationRole>,
     /// The node generation and sequence number of the last applied report.
     pub reported: (Generation, u64),
     /// The node was lost. The allocation may still be running there.

@@ -70,6 +70,7 @@ impl State {
         if let Some(draft) = audit_draft {
             self.audit_outcome(draft, &outcome);
         }
+        self.track_roles(&mut changes);
         self.mark_dependents(&mut changes);
         self.dedup
             .insert(request, CachedResult { at: self.now, body_hash: hash, outcome: outcome.clone(), actor });

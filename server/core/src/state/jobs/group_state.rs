@@ -30,6 +30,9 @@ pub struct GroupState {
     pub halts: Vec<Halt>,
     /// `None` if there has been none since the job was started.
     pub disruption: Option<crate::state::Disruption>,
+    /// Present if the group has, or has had, a `primary` check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub roles: Option<Box<crate::state::Roles>>,
 }
 
 impl GroupState {
@@ -59,7 +62,7 @@ impl GroupState {
     /// Resets the group for a new spec version. Nodes keep their slots.
     pub(in crate::state) fn reset(&mut self) {
         let node_slots = std::mem::take(&mut self.node_slots);
-        *self = Self { node_slots, disruption: self.disruption, ..Self::default() };
+        *self = Self { node_slots, disruption: self.disruption, roles: self.roles.take(), ..Self::default() };
     }
 
     /// Drops slot state after a scale-down, so that stale entries do not count toward `count`. Failed slots

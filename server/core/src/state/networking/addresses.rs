@@ -60,8 +60,18 @@ fn needed(group: &Group) -> usize {
 
 /// Returns the number of addresses that each group of a job needs.
 pub(in crate::state) fn needs(job: &Job) -> impl Iterator<Item = (GroupKey, usize)> {
-    let key = |name: &String| GroupKey { job: job.key.clone(), group: name.clone() };
-    job.groups.iter().map(move |(name, spec)| (key(name), needed(spec)))
+    job.groups.iter().flat_map(|(name, spec)| {
+        let key = GroupKey { job: job.key.clone(), group: name.clone() };
+        let replicas = spec.primary.is_some().then(|| (replicas_key(&key), 1));
+        [(key, needed(spec))].into_iter().chain(replicas)
+    })
+}
+
+/// The address of a group's replicas is stored like that of another group. No group's name contains a slash.
+const REPLICAS: &str = "/replicas";
+
+fn replicas_key(group: &GroupKey) -> GroupKey {
+    GroupKey { job: group.job.clone(), group: format!("{}{REPLICAS}", group.group) }
 }
 
 /// The assigned addresses. No address belongs to two groups or slots.
@@ -86,6 +96,16 @@ impl Addresses {
     #[must_use]
     pub fn of_group(&self, group: &GroupKey) -> Option<(Ipv4Addr, &[Ipv4Addr])> {
         self.groups.get(group)?.split_first().map(|(address, slots)| (*address, slots))
+    }
+
+    #[must_use]
+    pub fn of_replicas(&self, group: &GroupKey) -> Option<Ipv4Addr> {
+        self.groups.get(&replicas_key(group))?.first().copied()
+    }
+
+    /// Returns the group to which a key of the stored addresses belongs.
+    pub(crate) fn owner_of(key: GroupKey) -> GroupKey {
+        GroupKey { group: key.group.trim_end_matches(REPLICAS).to_owned(), job: key.job }
     }
 
     /// Returns the groups of a job that have an address, including those that a later version has removed.

@@ -258,6 +258,10 @@ impl State {
             return Vec::new();
         }
 
+        // Of two nodes that drain together, the one without a primary goes first.
+        let goes_first = |node| record.is_primary(alloc) && self.drains_only_replicas(node);
+        let is_serving = |other: &Alloc| is_serving(other) && !goes_first(other.node);
+
         let serving = self.active_allocs(record, &alloc.group).filter(|other| is_serving(other)).count();
         let missing = (record.count(&alloc.group) as usize).saturating_sub(serving);
 

@@ -7,6 +7,7 @@ mod first;
 mod kept_volumes;
 mod orders;
 mod renames;
+mod roles;
 mod secrets;
 mod services;
 mod unavailable_nodes;
@@ -71,6 +72,8 @@ struct Cluster {
     stale: Vec<AllocId>,
     /// The allocations that keep running when they are asked to stop.
     slow_to_stop: Vec<AllocId>,
+    /// The primaries that the engine has elected, oldest first.
+    primaries: Vec<AllocId>,
     /// The fewest serving and the most running allocations of `web` since the last submission.
     fewest: usize,
     most: usize,
@@ -88,6 +91,7 @@ impl Cluster {
             sick: vec![],
             stale: vec![],
             slow_to_stop: vec![],
+            primaries: vec![],
             fewest: 0,
             most: 0,
             worst: Health::Healthy,
@@ -157,6 +161,7 @@ impl Cluster {
         for _ in 0..seconds * 2 {
             self.world.settle();
             self.measure();
+            self.elect_primary();
             let live = self.world.live("web").into_iter().map(|id| self.world.alloc(id).clone());
             for alloc in live.filter(|alloc| !alloc.lost).collect::<Vec<_>>() {
                 let status = self.next_status(&alloc);
@@ -242,7 +247,11 @@ impl Cluster {
             oom_kills: None,
             phase,
         };
-        AllocStatus::new(alloc.id, alloc.reported.1 + 1, state, vec![task])
+        let replication_role = self.role_of(alloc);
+        AllocStatus {
+            replication_role,
+            ..AllocStatus::new(alloc.id, alloc.reported.1 + 1, state, vec![task])
+        }
     }
 
     fn elect_leader(&mut self) {

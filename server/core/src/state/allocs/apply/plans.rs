@@ -255,6 +255,7 @@ impl State {
             first_crash_at: None,
             first_ran_at: None,
             observation: None,
+            replication_role: None,
             holds_resources: true,
             resources,
             ports: footprint.ports.clone(),

@@ -73,24 +73,12 @@ impl State {
         let Some(alloc) = self.allocs.get_mut(id) else { return };
         alloc.reported = stamp;
         alloc.state = status.state;
+        alloc.replication_role = status.replication_role;
         alloc.tasks = Arc::from(status.tasks);
         if alloc.first_crash_at.is_none() && alloc.crashes().next().is_some() {
             alloc.first_crash_at = Some(now);
         }
-        let runs = all_tasks_running(alloc) && !alloc.lost;
-        if runs || alloc.first_crash_at.is_some() {
-            alloc.first_ran_at.get_or_insert(now);
-        }
-        let is_passing =
-            runs && alloc.tasks.iter().all(|task| task.health.as_ref().is_none_or(CheckResult::is_passing));
-        if !is_passing {
-            alloc.healthy = false;
-        }
-        alloc.running_since = before.running_since.or(Some(now)).filter(|_| runs);
-        alloc.passing_since = before.passing_since.or(Some(now)).filter(|_| is_passing);
-        if before.awaits_resumption() {
-            alloc.awaited_since = now;
-        }
+        update_health_times(alloc, &before, now);
         let after = alloc.clone();
         if before.passing_since != after.passing_since || after.is_terminal() {
             self.stop_stabilizing(&before);
@@ -238,6 +226,26 @@ impl Alloc {
         self.running_since.is_some()
             && results().any(CheckResult::is_overdue)
             && results().all(CheckResult::last_passed)
+    }
+}
+
+/// Records since when the reported tasks have run and passed their checks. `before` is the record before the report.
+fn update_health_times(alloc: &mut Alloc, before: &Alloc, now: Timestamp) {
+    let runs = all_tasks_running(alloc) && !alloc.lost;
+    if runs || alloc.first_crash_at.is_some() {
+        alloc.first_ran_at.get_or_insert(now);
+    }
+
+    let is_passing =
+        runs && alloc.tasks.iter().all(|task| task.health.as_ref().is_none_or(CheckResult::is_passing));
+    if !is_passing {
+        alloc.healthy = false;
+    }
+
+    alloc.running_since = before.running_since.or(Some(now)).filter(|_| runs);
+    alloc.passing_since = before.passing_since.or(Some(now)).filter(|_| is_passing);
+    if before.awaits_resumption() {
+        alloc.awaited_since = now;
     }
 }
 

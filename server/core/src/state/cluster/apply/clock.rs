@@ -222,13 +222,17 @@ fn visit_version(record: &mut VersionRecord, visit: Visitor<'_>) {
 }
 
 fn visit_group(group: &mut GroupState, visit: Visitor<'_>) {
-    let GroupState { failed, wait, halts, disruption, done: _, restarts: _, node_slots: _ } = group;
+    let GroupState { failed, wait, halts, disruption, roles, done: _, restarts: _, node_slots: _ } = group;
     for_each_value(failed, |slot| {
         visit(Record, &mut slot.failed_at);
         slot.due.iter_mut().for_each(|time| visit(Timer, time));
     });
     wait.iter_mut().for_each(|wait| visit(Record, &mut wait.since));
     disruption.iter_mut().for_each(|disruption| visit(Record, &mut disruption.at));
+    if let Some(roles) = roles {
+        roles.fault.iter_mut().for_each(|(_, since)| visit(Timer, since));
+        roles.failover.iter_mut().for_each(|failover| visit(Timer, &mut failover.at));
+    }
     for halt in halts {
         visit(Record, &mut halt.since);
         halt.retry_at.iter_mut().for_each(|time| visit(Timer, time));
@@ -265,7 +269,7 @@ fn visit_alloc(alloc: &mut Alloc, visit: Visitor<'_>) {
         observation,
         id: _, job: _, version: _, spec_version: _, group: _, index: _, node: _, role: _, desired: _, state: _,
         reported: _, lost: _, healthy: _, holds_resources: _, resources: _, ports: _, created: _, modified: _,
-        reason: _, previous: _, replacements: _, fence: _, run: _,
+        reason: _, previous: _, replacements: _, fence: _, run: _, replication_role: _,
     } = alloc;
     lost_at.iter_mut().chain(passing_since).chain([awaited_since]).for_each(|time| visit(Timer, time));
     first_crash_at.iter_mut().chain(first_ran_at).for_each(|time| visit(Timer, time));

@@ -46,7 +46,8 @@ impl State {
             RolloutStep::Block(blocked) => self.block(&step.job, blocked, changes),
             RolloutStep::Unblock if is_blocked => self.unblock(&step.job, changes),
             RolloutStep::Unblock => {}
-            RolloutStep::Promote | RolloutStep::Fail(_) | RolloutStep::CrashLoop(_) if !is_timed => {}
+            RolloutStep::Fail(message) if !is_timed => self.fail_ungated(&step.job, message),
+            RolloutStep::Promote | RolloutStep::CrashLoop(_) if !is_timed => {}
             RolloutStep::CrashLoop(alloc) => self.fail_crash_loop(alloc, changes),
             RolloutStep::Promote => self.promote(&step.job, "`auto_promote`", changes),
             RolloutStep::Fail(message) => {

@@ -5,7 +5,7 @@ use proto::model::{AllocState, Desired, RolloutFailure, TaskPhase};
 
 use crate::state::allocs::apply::statuses::{failed_task, last_exit};
 use crate::state::deployment::{OnFailure, Transition};
-use crate::state::{Alloc, Changes, State};
+use crate::state::{Alloc, Changes, Phase, State};
 
 impl Alloc {
     /// Returns whether the allocation has failed, and neither a stop nor the loss of its node is the cause.
@@ -33,6 +33,14 @@ impl State {
         };
         let failure = self.crash_failure(alloc).unwrap_or_else(|| self.deadline_failure(alloc, limit));
         self.transition(&alloc.job, Transition::Fail(failure, OnFailure::Halt));
+    }
+
+    /// Fails the deployment for a cause that concerns no single allocation.
+    pub(super) fn fail_ungated(&mut self, key: &JobKey, message: String) {
+        if self.jobs.get(key).is_some_and(|record| record.current().deployment.phase == Phase::Ungated) {
+            let failure = RolloutFailure { message, tail: String::new() };
+            self.transition(key, Transition::Fail(failure, OnFailure::Halt));
+        }
     }
 
     /// Describes the exit that has failed an allocation, or for which it awaits a restart.

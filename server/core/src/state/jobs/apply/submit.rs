@@ -97,6 +97,7 @@ impl State {
         fail_on(self.reject_if_spread(record, &job))?;
         fail_on(self.reject_route_conflict(&job, &[]))?;
         fail_on(self.reject_foreign_volume(&job))?;
+        fail_on(self.reject_if_too_few_nodes(&job))?;
         fail_on(record.reject_change_in_restore(&job))?;
         fail_on(self.reject_if_out_of_addresses(&job))?;
         let mut record = record;
@@ -126,6 +127,7 @@ impl State {
         fail_on(self.reject_if_out_of_addresses(&job))?;
         fail_on(self.reject_route_conflict(&job, &[]))?;
         fail_on(self.reject_foreign_volume(&job))?;
+        fail_on(self.reject_if_too_few_nodes(&job))?;
         self.assign_addresses(&job);
         let key = job.key.clone();
         let first = self.new_version(None, job, actor, message);

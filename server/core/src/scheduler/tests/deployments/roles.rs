@@ -1,0 +1,132 @@
+//! Rollouts of a group with a `primary` check. No copy passes the script `wrong`.
+
+use proto::model::{Probe, ReplicationRole, RoleCheck};
+
+use super::*;
+
+fn script(name: &str) -> Probe {
+    Probe::Script(vec![name.into()])
+}
+
+fn checked_by(name: &str, job: Job) -> Job {
+    with(job, |group| {
+        let task = group.tasks.keys().next().unwrap().clone();
+        group.primary = Some(Box::new(RoleCheck::new(script(name), task, None)));
+    })
+}
+
+fn database(program: &str) -> Job {
+    checked_by("is-primary", volume(web(program, 3)))
+}
+
+impl Cluster {
+    /// Replaces an ended primary with the oldest copy, which is the worst choice for a rollout.
+    pub(super) fn elect_primary(&mut self) {
+        let running = self.world.state.active_allocs(self.record(), "web").filter(|alloc| alloc.is_passing());
+        let running: Vec<AllocId> = running.map(|alloc| alloc.id).collect();
+        if self.primaries.last().is_none_or(|last| !running.contains(last)) {
+            self.primaries.extend(running.into_iter().min());
+        }
+    }
+
+    pub(super) fn role_of(&self, alloc: &Alloc) -> Option<ReplicationRole> {
+        let check = self.record().spec_of(alloc)?.primary.as_ref()?;
+        let passes = self.primaries.last() == Some(&alloc.id) && check.probe != script("wrong");
+        Some(if passes { ReplicationRole::Primary } else { ReplicationRole::Replica })
+    }
+}
+
+#[test]
+fn deployment_and_template_change_move_the_role_once() {
+    let mut cluster = Cluster::new(3, database("old"));
+    cluster.put(database("new"));
+    cluster.run(60);
+    assert_eq!(cluster.status(2), DeploymentStatus::Successful);
+    assert_eq!((cluster.primaries.len(), cluster.fewest), (2, 2));
+
+    cluster.stale = cluster.ids();
+    cluster.run(60);
+    assert!(cluster.ids().iter().all(|id| !cluster.stale.contains(id)));
+    assert_eq!(cluster.primaries.len(), 3);
+    assert_eq!(cluster.record().roles("web").unwrap().failover, None);
+}
+
+#[test]
+fn replica_that_is_promoted_during_its_preparation_goes_last() {
+    let mut cluster = Cluster::new(3, database("old"));
+    cluster.put(database("new"));
+    cluster.world.settle();
+    let next = (0..3).find(|slot| cluster.record().replacement_of("web", *slot).is_some()).unwrap();
+
+    cluster.primaries = vec![cluster.ids()[next as usize]];
+    cluster.run(60);
+    assert_eq!(cluster.status(2), DeploymentStatus::Successful);
+    assert_eq!(cluster.primaries.len(), 2);
+}
+
+#[test]
+fn unhealthy_primary_does_not_block_its_fix() {
+    let mut cluster = Cluster::new(3, database("old"));
+    cluster.sick = cluster.ids();
+    cluster.run(2);
+    cluster.put(database("new"));
+    cluster.run(60);
+    assert_eq!(cluster.status(2), DeploymentStatus::Successful);
+}
+
+#[test]
+fn version_without_a_primary_fails() {
+    let mut cluster = Cluster::new(3, database("old"));
+    cluster.put(checked_by("wrong", database("old")));
+    cluster.run(150);
+    assert_eq!(cluster.status(2), DeploymentStatus::RolledBack);
+    assert!(
+        cluster.view(2).failure.unwrap().message.contains("no copy passes `script wrong`"),
+        "{:?}",
+        cluster.view(2)
+    );
+    assert!(cluster.world.state.primary_of(cluster.record(), "web").is_some());
+
+    // After a stop, there is nothing to roll back to.
+    cluster.world.apply(Kind::StopJob { key: key(), purge: false });
+    cluster.run(2);
+    cluster.put(checked_by("wrong", database("old")));
+    cluster.run(310);
+    assert!(
+        cluster.record().current().deployment.failure().is_some_and(|it| it.message.contains("no primary"))
+    );
+}
+
+#[test]
+fn drain_of_all_nodes_stops_one_replica_and_waits() {
+    for slot in 0..3 {
+        let mut cluster = Cluster::new(3, database("old"));
+        cluster.primaries = vec![cluster.ids()[slot]];
+        cluster.run(1);
+
+        (0..3).for_each(|node| drop(cluster.world.drain(node, None)));
+        cluster.run(20);
+        assert_eq!((cluster.primaries.len(), cluster.occupants().len()), (1, 2));
+    }
+}
+
+#[test]
+fn dependent_needs_only_the_primary() {
+    let mut cluster = Cluster::new(3, database("old"));
+    let replica =
+        cluster.occupants().into_iter().find(|alloc| alloc.id != cluster.primaries[0]).unwrap().node;
+    cluster.world.lose(replica);
+
+    let mut shop = job("shop", 1);
+    let dependency = Dependency { job: Some("web".into()), group: None, condition: Condition::Healthy };
+    shop.groups.get_mut("shop").unwrap().depends_on.push(dependency);
+    cluster.world.put(shop);
+    cluster.world.settle();
+    assert_eq!(cluster.world.live("shop").len(), 1);
+}
+
+#[test]
+fn more_members_than_nodes_are_refused() {
+    let outcome = World::new(2).put(database("old"));
+    assert!(format!("{outcome:?}").contains("3 copies, but the cluster has 2"), "{outcome:?}");
+}

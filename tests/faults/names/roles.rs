@@ -1,0 +1,152 @@
+//! Groups with a `primary` check. A shared file stands for the election, so that a test can choose every outcome.
+
+use std::time::Duration;
+
+use faults::cluster::{Cluster, LONG_TIMEOUT};
+use faults::services::{Caller, jobs};
+use support::wait::until;
+
+use super::{deploy_with_caller, sample};
+
+/// Returns two copies on `n1` and `n2`. Each runs the command in the file of its slot as its check.
+fn database(cluster: &Cluster, more: &str) -> String {
+    let script = format!(". {}/role-$MINIJOB_ALLOC_INDEX", cluster.shared_dir().display());
+    let primary = format!("primary: {{script: [/bin/sh, -c, '{script}'], interval: 300ms}}");
+    jobs::server("db", &format!("count: 2\ndistinct: node\n{primary}\n{}\n{more}", jobs::OFF_N0))
+}
+
+fn set_checks(cluster: &Cluster, commands: [&str; 2]) {
+    let dir = cluster.shared_dir();
+    for (slot, command) in commands.iter().enumerate() {
+        // An empty script would pass, so the file is replaced in one step.
+        std::fs::write(dir.join("new"), command).expect("writable");
+        std::fs::rename(dir.join("new"), dir.join(format!("role-{slot}"))).expect("writable");
+    }
+}
+
+fn start(more: impl Fn(&Cluster) -> String) -> (Cluster, Caller) {
+    let cluster = Cluster::start_for_names(3);
+    cluster.run_ok(&["operator", "settings", "set", "node_timeout=2m"]);
+    cluster.run_ok(&["alert", "add", "command", "/bin/true"]);
+    set_checks(&cluster, ["true", "false"]);
+
+    let caller = deploy_with_caller(&cluster, &[database(&cluster, &more(&cluster))]);
+    wait_for_slot(&caller, "db:80", 0);
+    (cluster, caller)
+}
+
+fn wait_for_slot(caller: &Caller, target: &str, slot: u32) {
+    until(LONG_TIMEOUT, "the name follows the role", || sample(caller, target, |peer| peer.slot == slot));
+}
+
+fn host_of(node: &str) -> usize {
+    node[1..].parse().expect("a number")
+}
+
+#[test]
+fn names_follow_the_roles_without_servers() {
+    let (mut cluster, caller) = start(|_| String::new());
+    wait_for_slot(&caller, "db-replicas:80", 1);
+    cluster.wait_output(&["status", "db"], &["healthy, primary", "healthy, replica"]);
+    cluster.wait_output(&["service", "list"], &["primary db.0", "db-replicas.default.internal"]);
+
+    let mut pooled = caller.open("db:80", |_| true);
+    set_checks(&cluster, ["true", "true"]);
+    cluster.wait_output(&["alert", "list", "--json"], &["multiple_primaries", "db.0 on", "db.1 on"]);
+    assert_eq!(pooled.echo(), Ok(()));
+
+    cluster.kill_server(0);
+    set_checks(&cluster, ["false", "true"]);
+    assert!(pooled.wait_closed().contains("reset"));
+    wait_for_slot(&caller, "db:80", 1);
+    wait_for_slot(&caller, "db-replicas:80", 0);
+
+    cluster.start_server(0);
+    cluster.wait_output(&["alert", "list"], &["failed over from db.0"]);
+}
+
+#[test]
+fn claim_without_confirmation_lasts_until_another_copy_has_one() {
+    let (mut cluster, caller) = start(|_| String::new());
+    let mut pooled = caller.open("db:80", |_| true);
+
+    set_checks(&cluster, ["sleep 60", "false"]);
+    cluster.wait_output(&["status", "db"], &["unconfirmed primary"]);
+    let host = host_of(&pooled.peer.node);
+    cluster.kill_agent(host);
+    cluster.start_agent(host);
+    cluster.wait_output(&["exec", "db.0", "--", "echo", "connected"], &["connected\n"]);
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(pooled.echo(), Ok(()));
+    assert_eq!(caller.get("db:80").map(|peer| peer.slot), Ok(0));
+
+    set_checks(&cluster, ["sleep 60", "true"]);
+    assert!(pooled.wait_closed().contains("reset"));
+
+    // Without its agent, a node cannot notice a demotion.
+    let pooled = caller.open("db:80", |peer| peer.slot == 1);
+    cluster.kill_agent(host_of(&pooled.peer.node));
+    set_checks(&cluster, ["true", "false"]);
+    assert!(pooled.wait_closed().contains("reset"));
+    wait_for_slot(&caller, "db:80", 0);
+}
+
+#[test]
+fn servers_learn_the_role_of_a_lost_copy_from_the_other_nodes() {
+    let (mut cluster, caller) = start(|_| "disconnect: {replace: false}".to_owned());
+    let host = host_of(&caller.reach("db-1:80").node);
+    cluster.run_ok(&["operator", "settings", "set", "node_timeout=10s"]);
+    // An agent gets the setting when it registers.
+    cluster.kill_agent(host);
+    cluster.start_agent(host);
+    cluster.wait_output(&["exec", "db.1", "--", "echo", "connected"], &["connected\n"]);
+    cluster.cut(0, host);
+    cluster.wait_output(&["alert", "list", "--json"], &["node_lost"]);
+
+    set_checks(&cluster, ["false", "true"]);
+    cluster.wait_output(&["service", "list"], &["primary db.1"]);
+    set_checks(&cluster, ["false", "false"]);
+    cluster.wait_output(&["service", "list"], &["no primary"]);
+}
+
+#[test]
+fn restart_takes_the_primary_last_and_waits_for_a_bounded_handover() {
+    let (cluster, _) = start(|cluster| {
+        let stops = cluster.shared_dir().join("stops");
+        let script = format!("echo $MINIJOB_ALLOC_INDEX >>{}; sleep 600", stops.display());
+        format!(
+            "before_stop: [/bin/sh, -c, '{script}']\nstop_timeout: 3s\n{}",
+            jobs::version(1, "order: stop_first")
+        )
+    });
+
+    cluster.run_ok(&["restart", "db"]);
+    let stops = std::fs::read_to_string(cluster.shared_dir().join("stops")).expect("the commands have run");
+    assert_eq!(stops, "1\n0\n");
+    cluster.wait_output(&["alert", "list"], &["before_stop of db"]);
+}
+
+#[test]
+fn route_leads_only_to_the_primary() {
+    let cluster = Cluster::start_for_names(2);
+    cluster.run_ok(&["ingress", "enable", "n0"]);
+    set_checks(&cluster, ["true", "false"]);
+
+    let serve = "echo $MINIJOB_ALLOC_INDEX >index.html; exec busybox httpd -f -p $MINIJOB_PORT_HTTP";
+    let check = format!(". {}/role-$MINIJOB_ALLOC_INDEX", cluster.shared_dir().display());
+    cluster.deploy(&[format!(
+        "name: db\ncount: 2\ncommand: /bin/sh\nargs: [-c, '{serve}']\nports: {{http: {{}}}}\n{}\n\
+         routes: [{{host: db.example.com, tls: none}}]\nprimary: {{script: [/bin/sh, -c, '{check}']}}",
+        jobs::SMALL
+    )]);
+
+    for (checks, slot) in [(["true", "false"], "0"), (["false", "true"], "1")] {
+        set_checks(&cluster, checks);
+        until(LONG_TIMEOUT, "the route follows the role", || {
+            (0..6).try_for_each(|_| {
+                let page = cluster.curl(0, &["http://db.example.com"])?;
+                if page.trim() == slot { Ok(()) } else { Err(page) }
+            })
+        });
+    }
+}
