@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
 
-use proto::api::secrets::SetSecrets;
+use proto::api::secrets::{ListSecrets, SetSecrets};
 use proto::error::Error;
 use proto::ids::JobKey;
 use proto::view::{SECRET_BYTES, WriteResult};
@@ -20,6 +20,7 @@ use crate::output::{Out, Stderr, count};
 const EXAMPLES: &str = "\
 Examples:
   minijob secret set db-password                 Type the value
+  minijob secret set --generate db-password      Create a random password
   printf %s \"$TOKEN\" | minijob secret set token  Read it from standard input
   minijob secret set tls-key --from-file tls.key
   minijob secret set crt=@tls.crt key=@tls.key   Set two files in one step
@@ -38,6 +39,9 @@ pub struct Args {
     /// Read the value from this file instead of standard input
     #[arg(long, value_name = "FILE")]
     pub from_file: Option<PathBuf>,
+    /// Create new secrets with random values; fail if one of them exists
+    #[arg(long, conflicts_with_all = ["from_file", "no_rollback"])]
+    pub generate: bool,
     /// Destroy the older values, and do not roll back a job whose deployment fails
     #[arg(long)]
     pub no_rollback: bool,
@@ -51,8 +55,14 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
     let namespace = sources.first().map(|(id, _)| id.namespace.clone()).unwrap_or_default();
     let mut values = BTreeMap::new();
     for (id, file) in sources {
-        values.insert(id.name.clone(), read_value(&id, file, stderr)?);
+        let value =
+            if args.generate { proto::token::random().into_bytes() } else { read_value(&id, file, stderr)? };
+        values.insert(id.name, value);
     }
+    if args.generate {
+        check_new(servers, &namespace, &values).await?;
+    }
+
     let results = servers.send(&SetSecrets::from_bytes(namespace, &values, args.no_rollback)).await?;
     let mut out = Out::new(global);
     let (mut deployments, mut skipped) = (BTreeMap::new(), BTreeMap::new());
@@ -82,6 +92,24 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
     Ok(if exit == Exit::SUCCESS && !skipped.is_empty() { Exit::FAILED } else { exit })
 }
 
+/// Fails if one of the secrets exists. A database keeps the password with which it was created, and a backup
+/// keeps its key, so a repeated `--generate` must not replace them.
+async fn check_new(
+    servers: &Servers,
+    namespace: &str,
+    values: &BTreeMap<String, Vec<u8>>,
+) -> Result<(), Error> {
+    let secrets = servers.send(&ListSecrets { namespace: namespace.to_owned() }).await?.items;
+    let names = secrets.iter().map(|secret| secret.name.as_str());
+    let existing: Vec<&str> = names.filter(|name| values.contains_key(*name)).collect();
+    if existing.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!("no secret was set, because --generate would replace {}", existing.join(", "));
+    Err(Error::refused(message).hint("name only new secrets, or replace a value without --generate"))
+}
+
 /// Returns the file of each secret, or `None` if its value comes from standard input. The order is that of the
 /// arguments, in which a user expects to type the values.
 fn sources<'a>(args: &'a Args, global: &Global) -> Result<Vec<(JobKey, Option<&'a Path>)>, Error> {
@@ -91,6 +119,10 @@ fn sources<'a>(args: &'a Args, global: &Global) -> Result<Vec<(JobKey, Option<&'
     {
         return invalid("--from-file sets the value of a single secret that has no other file", each_file);
     }
+    if args.generate && args.secrets.iter().any(|it| it.contains('=')) {
+        return invalid("--generate takes only names", "set the other secrets with a second command");
+    }
+
     let mut sources: Vec<(JobKey, _)> = Vec::new();
     for argument in &args.secrets {
         let (name, file) = match argument.split_once('=').map(|(name, rest)| (name, rest.strip_prefix('@'))) {
@@ -113,7 +145,8 @@ fn sources<'a>(args: &'a Args, global: &Global) -> Result<Vec<(JobKey, Option<&'
     if sources.windows(2).any(|pair| pair[0].0.namespace != pair[1].0.namespace) {
         return invalid("the secrets are in different namespaces", "run one command for each namespace");
     }
-    if sources.iter().filter(|(_, file)| file.is_none()).count() > 1 && !io::stdin().is_terminal() {
+    let without_file = sources.iter().filter(|(_, file)| file.is_none()).count();
+    if without_file > 1 && !args.generate && !io::stdin().is_terminal() {
         return invalid("standard input can hold the value of only one secret", each_file);
     }
     Ok(sources)
