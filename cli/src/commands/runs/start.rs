@@ -98,9 +98,14 @@ pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
 }
 
 /// Starts a run without parameters, and returns its ID once it has succeeded.
-pub async fn run_to_success(servers: &Servers, global: &Global, job: &JobKey) -> Result<u64, Error> {
+pub async fn run_to_success(
+    servers: &Servers,
+    global: &Global,
+    job: &JobKey,
+    parameters: BTreeMap<String, String>,
+) -> Result<u64, Error> {
     let JobKey { namespace, name } = job.clone();
-    let request = StartRun { name, namespace, parameters: BTreeMap::new(), idempotency_key: None };
+    let request = StartRun { name, namespace, parameters, idempotency_key: None };
     let id = servers.send(&request).await?.id;
 
     let view = wait_until_ended(servers, job, id, &mut Progress::new(global)).await?;

@@ -99,8 +99,8 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             request.old_copy = Some(copy.clone());
         }
         Some(file) => {
-            let job = submit_file(args, global, file, &name)?;
-            request.parameters = choose_backup(args, &job)?;
+            let (job, others) = submit_file(args, global, file, &name)?;
+            request.parameters = choose_and_check_backup(args, global, &name, &job, &others)?;
             request.job = Some(job.key.name);
         }
     }
@@ -126,9 +126,13 @@ fn begin_manual(global: &Global, name: &JobKey, request: &RestoreVolume) -> Resu
     })
 }
 
-/// Submits the jobs of a restore file, prints the output of those that list the backups, and returns the one that
-/// restores. A wrong password or an unreachable bucket thus ends the command while the service still runs.
-fn submit_file(args: &Args, global: &Global, file: &str, target: &JobKey) -> Result<Job, Failure> {
+/// Submits the jobs of a restore file. Returns the job that restores, and the other jobs.
+fn submit_file(
+    args: &Args,
+    global: &Global,
+    file: &str,
+    target: &JobKey,
+) -> Result<(Job, Vec<Job>), Failure> {
     let options =
         ReadOptions { variables: args.variables.clone(), format: Some(Format::Job), ..Default::default() };
     let mut jobs = files::load(&[file.into()], &options, Some(&target.namespace))?.jobs;
@@ -142,10 +146,33 @@ fn submit_file(args: &Args, global: &Global, file: &str, target: &JobKey) -> Res
     }
 
     let restore = jobs.remove(restore_index);
-    for job in &jobs {
-        list_backups(global, &job.key, target)?;
+    Ok((restore, jobs))
+}
+
+/// Lists the backups, lets the user choose one, checks it, and returns the parameters of the restore job. A
+/// wrong password, bucket or backup thus ends the command while the service still runs.
+fn choose_and_check_backup(
+    args: &Args,
+    global: &Global,
+    target: &JobKey,
+    restore: &Job,
+    others: &[Job],
+) -> Result<BTreeMap<String, String>, Failure> {
+    let takes_backup =
+        |job: &&Job| job.parameters.as_ref().is_some_and(|declared| declared.contains_key(BACKUP));
+    let (checks, lists): (Vec<&Job>, Vec<&Job>) = others.iter().partition(takes_backup);
+
+    for Job { key, .. } in lists {
+        Progress::new(global).text(&format!("{target}: listing the backups with job `{key}`"));
+        run_and_print(global, key, BTreeMap::new())?;
     }
-    Ok(restore)
+
+    let parameters = choose_backup(args, restore)?;
+    for Job { key, .. } in checks {
+        Progress::new(global).text(&format!("{target}: checking the backup with job `{key}`"));
+        run_and_print(global, key, parameters.clone())?;
+    }
+    Ok(parameters)
 }
 
 /// Turns a job of a restore file into one that runs on request, and submits it.
@@ -168,11 +195,11 @@ fn submit_job(global: &Global, job: &mut Job, target: &JobKey) -> Result<(), Fai
     Ok(())
 }
 
-/// Runs the job that lists the backups of `target`, and prints its output.
-fn list_backups(global: &Global, job: &JobKey, target: &JobKey) -> Result<(), Failure> {
-    Progress::new(global).text(&format!("{target}: listing the backups with job `{job}`"));
-    let run =
-        with_servers(global, async |servers| Ok(runs::start::run_to_success(&servers, global, job).await?))?;
+/// Runs a job that must succeed, and prints its output.
+fn run_and_print(global: &Global, job: &JobKey, parameters: BTreeMap<String, String>) -> Result<(), Failure> {
+    let run = with_servers(global, async |servers| {
+        Ok(runs::start::run_to_success(&servers, global, job, parameters).await?)
+    })?;
 
     if !Out::new(global).json {
         let target = Some(format!("{}/{}", job.namespace, job.name));

@@ -42,6 +42,7 @@ pub fn plan_restore(
         }
         (None, Some(name)) if request.parameters.is_empty() => {
             let (place, tag) = find_old_copy(state, record, name, node, &mut filled)?;
+            check_unreplicated(record, &filled)?;
             node = Some(place);
             Source::OldCopy(tag)
         }
@@ -144,6 +145,18 @@ fn find_old_copy(
 
     selected.retain(|bound| bound.volume.source == copy.volume.source);
     Ok((place, copy.tag.clone().ok_or_else(missing)?))
+}
+
+/// Refuses to put an old copy into one of several replicas. Only a restore job can make the other replicas
+/// follow the restored data.
+fn check_unreplicated(record: &JobRecord, filled: &[BoundVolume]) -> Result<(), Error> {
+    let mut groups = filled.iter().filter_map(|bound| record.spec(&bound.slot.0));
+    if !groups.any(|spec| spec.primary.is_some() && spec.count > 1) {
+        return Ok(());
+    }
+
+    let message = format!("job `{}` is replicated, so its primary would overwrite the old copy", record.key);
+    Err(Error::refused(message).hint("restore a backup with `--from FILE`"))
 }
 
 fn check_node(state: &State, record: &JobRecord, transfer: &Transfer, source: &Source) -> Result<(), Error> {

@@ -169,7 +169,13 @@ impl Transfer {
         let has_volume = |own: &Volume| self.volumes.iter().any(|volume| volume.source.overlaps(&own.source));
         let may_be_here =
             record.bound_node(group, index).is_none_or(|node| node == self.from || node == self.to);
+        // A replica that kept running would acknowledge writes that the restore then discards.
+        let replicates_restored_slot = self.phase.is_restore()
+            && spec.primary.is_some()
+            && self.slots.iter().any(|(name, _)| name == group);
+
         self.slots.contains(&(group.to_owned(), record.data_slot(index)))
+            || replicates_restored_slot
             || (may_be_here && !spec.kind.is_per_node() && spec.data_volumes().any(has_volume))
     }
 
