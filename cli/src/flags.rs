@@ -50,7 +50,7 @@ const ONLY_PRINTS: &str = "has no effect with `--generate`, which only prints a 
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
     Rule(Only("dev, validate, convert, schema, supervise, server, registrator, up, down, context use, completion, \
-               man, version, operator key, operator key rotate, operator raft recover, operator snapshot inspect"),
+               init, man, version, operator key, operator key rotate, operator raft recover, operator snapshot inspect"),
         Always, CONNECTION, IS_LOCAL),
     Rule(Only("context list"), Always, "--addr --token --ca-file", IS_LOCAL),
     Rule(Only("doctor"), With("--local"), CONNECTION, IS_LOCAL),
@@ -66,7 +66,7 @@ const RULES: &[Rule] = &[
     Rule(Only("doctor"), Always, "--stale", "has no effect, because the checks need the current state"),
     Rule(Only("logs"), Without("--grep"), "--ignore-case", "requires `--grep`"),
     Rule(Only("why"), With("--at"), "--stale", "cannot be used with `--at`, because only the leader can read the history"),
-    Rule(Only("schema, audit, whoami, node *, join-token *, token *, operator *, server *, agent, registrator, up, \
+    Rule(Only("init, schema, audit, whoami, node *, join-token *, token *, operator *, server *, agent, registrator, up, \
                down, doctor, context *, completion, man, version, volume rm, alert, alert list, alert history, \
                alert status, alert export, alert add *, alert apply, alert remove, alert test, alert ack, alert heartbeat"),
         Always, "--namespace", "has no effect, because this command is not limited to a namespace"),

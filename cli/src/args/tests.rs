@@ -31,6 +31,7 @@ supervise f                     | SUPERVISE FORMATS --json --docker-socket --log
 supervise f --raw               | SUPERVISE FORMATS --docker-socket --log-level
 supervise -- c                  | SUPERVISE COMMAND --json --log-level --generate
 supervise --generate -- c       | SUPERVISE COMMAND
+init postgres                   | --json
 schema                          | --json
 status                          | JOB --stale --failing
 status j                        | JOB --stale --all
@@ -47,7 +48,8 @@ ingress status                  | JOB --stale
 ingress enable n                | JOB --email --acme-directory --acme-ca-file --trusted-proxies --access-log --ui
 ingress disable n               | JOB
 ingress retry j                 | JOB
-secret set s                    | JOB FOLLOW --from-file --no-rollback
+secret set s                    | JOB FOLLOW --from-file --no-rollback --generate
+secret set s --generate         | JOB FOLLOW
 registry login r --username=u   | JOB
 registry logout r               | JOB
 registry list                   | JOB --stale

@@ -19,6 +19,7 @@ mod exec;
 mod export;
 mod history;
 mod ingress;
+mod init;
 mod join_token;
 mod logs;
 mod man;
@@ -131,7 +132,7 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
-    ("Job files", &["validate", "plan", "convert", "export", "schema"]),
+    ("Job files", &["init", "validate", "plan", "convert", "export", "schema"]),
     ("Debugging", &["ui", "logs", "why", "top", "events", "audit", "alloc", "exec", "signal", "uptime"]),
     (
         "Cluster",
@@ -151,6 +152,8 @@ pub enum Command {
     Dev(dev::Args),
     /// Submit jobs and wait until they are healthy or fail
     Run(run::Args),
+    /// Write the job files of a recipe, such as a replicated database
+    Init(init::Args),
     /// Validate job files without a server
     Validate(validate::Args),
     /// Convert other tools' files to job files
@@ -267,6 +270,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
     match command {
         Command::Dev(args) => dev::main(&args, global),
         Command::Run(args) => run::main(&args, &in_context()?),
+        Command::Init(args) => init::main(&args, global),
         Command::Validate(args) => validate::main(&args, global),
         Command::Convert(args) => convert::main(&args, global),
         Command::Schema(args) => schema::main(&args, global),

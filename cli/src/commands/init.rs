@@ -1,0 +1,144 @@
+//! `minijob init`: writes the files of a recipe from `examples/recipes`.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use proto::error::Error;
+
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::Out;
+
+const EXAMPLES: &str = "\
+Examples:
+  minijob init postgres-ha  Write the directory postgres-ha
+
+The files are ordinary job files for you to edit and keep in version control.
+The command prints the next steps, and never overwrites a file.";
+
+struct Recipe {
+    /// Also the name of the directory that `init` creates.
+    name: &'static str,
+    summary: &'static str,
+    /// The name and the content of each file.
+    files: &'static [(&'static str, &'static str)],
+    /// Shell commands and comments.
+    next_steps: &'static [&'static str],
+}
+
+/// Embeds files from the directory of a recipe.
+macro_rules! files {
+    ($recipe:literal: $($name:literal),+) => {
+        &[$(($name, include_str!(concat!("../../../examples/recipes/", $recipe, "/", $name)))),+]
+    };
+}
+
+const RECIPES: &[Recipe] = &[
+    Recipe {
+        name: "postgres",
+        summary: "One PostgreSQL server with continuous backups to S3",
+        files: files!("postgres": "db.yml", "restore.yml", "pgbackrest.conf", "Dockerfile", "database.py"),
+        next_steps: &[
+            "# Set your bucket in postgres/pgbackrest.conf, and build the image on every node.",
+            "for host in HOSTS; do ssh $host docker build -t localhost/postgres:17 - <postgres/Dockerfile; done",
+            "minijob secret set --generate db-password db-backup-key",
+            "minijob secret set s3-key-id s3-key",
+            "minijob run postgres/db.yml",
+            "# A restore needs the secret db-backup-key, so keep a copy outside the cluster.",
+        ],
+    },
+    Recipe {
+        name: "postgres-ha",
+        summary: "Three PostgreSQL servers with failover and continuous backups to S3",
+        files: files!("postgres-ha": "db.yml", "restore.yml", "pgbackrest.conf", "patroni.conf", "Dockerfile",
+            "database.py", "dcs.py", "member.py"),
+        next_steps: &[
+            "# Set your bucket in postgres-ha/pgbackrest.conf, and build the image on every node.",
+            "for host in HOSTS; do ssh $host docker build -t localhost/postgres-ha:17 - <postgres-ha/Dockerfile; done",
+            "minijob secret set --generate db-password db-replication db-api db-etcd-key db-backup-key",
+            "minijob secret set s3-key-id s3-key",
+            "minijob run postgres-ha/db.yml",
+            "# A restore needs the secret db-backup-key, so keep a copy outside the cluster.",
+        ],
+    },
+];
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Recipe to write
+    #[arg(value_parser = recipe_names())]
+    recipe: String,
+}
+
+fn recipe_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(
+        RECIPES.iter().map(|recipe| PossibleValue::new(recipe.name).help(recipe.summary)),
+    )
+}
+
+pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    let recipe = RECIPES.iter().find(|recipe| recipe.name == args.recipe);
+    let recipe = recipe.ok_or_else(|| Error::invalid(format!("unknown recipe `{}`", args.recipe)))?;
+    let paths = write(recipe, Path::new(recipe.name))?;
+
+    let document = serde_json::json!({ "files": paths, "next_steps": recipe.next_steps });
+    Out::new(global).print(&document, |out| {
+        for path in &paths {
+            out.line(&format!("wrote {}", path.display()))?;
+        }
+        out.verbatim(&format!("\nNext steps:\n  {}", recipe.next_steps.join("\n  ")))
+    })
+}
+
+/// Writes the files to a new directory, and returns their paths.
+fn write(recipe: &Recipe, dir: &Path) -> Result<Vec<PathBuf>, Error> {
+    let shown = dir.display();
+    fs::create_dir(dir).map_err(|cause| match cause.kind() {
+        ErrorKind::AlreadyExists => Error::refused(format!("{shown} already exists, so nothing was written"))
+            .hint("rename it, or run the command in another directory"),
+        _ => Error::refused(format!("cannot create the directory {shown}: {cause}")),
+    })?;
+
+    let mut paths = Vec::new();
+    for (name, content) in recipe.files {
+        let path = dir.join(name);
+        fs::write(&path, content).map_err(|cause| {
+            Error::refused(format!("cannot write {}: {cause}", path.display()))
+                .hint(format!("remove the incomplete directory {shown}, and repeat the command"))
+        })?;
+        paths.push(path);
+    }
+    Ok(paths)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::{self, ReadOptions};
+
+    #[test]
+    fn every_recipe_writes_the_files_that_its_jobs_embed() {
+        let parent = tempfile::tempdir().unwrap();
+        for recipe in RECIPES {
+            let mut paths = write(recipe, &parent.path().join(recipe.name)).unwrap();
+            paths.retain(|path| path.extension().is_some_and(|extension| extension == "yml"));
+
+            let loaded = files::load(&paths, &ReadOptions::default(), None).unwrap();
+            assert!(!loaded.jobs.is_empty(), "{}", recipe.name);
+        }
+    }
+
+    #[test]
+    fn repeated_command_keeps_an_edited_file() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("recipe");
+        let edited = write(&RECIPES[0], &dir).unwrap().remove(0);
+        fs::write(&edited, "edited").unwrap();
+
+        assert!(write(&RECIPES[0], &dir).unwrap_err().message.contains("already exists"));
+        assert_eq!(fs::read_to_string(edited).unwrap(), "edited");
+    }
+}

@@ -1,0 +1,88 @@
+# PostgreSQL on three nodes, with automatic failover and continuous backups: minijob run db.yml
+# Clients connect to db:5432 as `postgres`, with the secret db-password. db-replicas:5432 is read-only.
+jobs:
+  # A deployment of the database waits for this job, so a wrong bucket stops nothing.
+  - name: db-check-bucket
+    type: batch
+    # Build the Dockerfile on every node, or push it to your registry and name it here and in restore.yml.
+    image: &image localhost/postgres-ha:17
+    args: [python3, /recipe/database.py, check-bucket]
+    restart: {attempts: 0}
+    reschedule: {attempts: 0}
+    env: &env
+      PGDATA: /var/lib/postgresql/data/pg
+      PGBACKREST_PG1_PATH: /var/lib/postgresql/data/pg
+      PGBACKREST_STANZA: ${job.namespace}
+      PATRONICTL_CONFIG_FILE: /dev/shm/patroni.yml
+    secrets: &secrets
+      - {name: db-password, env: PGPASSWORD}
+      - {name: db-replication, env: REPLICATION_PASSWORD}
+      - {name: db-api, env: API_PASSWORD}
+      - {name: db-etcd-key, env: DCS_KEY}
+      - {name: db-backup-key, env: PGBACKREST_REPO1_CIPHER_PASS}
+      - {name: s3-key-id, env: PGBACKREST_REPO1_S3_KEY}
+      - {name: s3-key, env: PGBACKREST_REPO1_S3_KEY_SECRET}
+    files: &files
+      - {from: pgbackrest.conf, to: /etc/pgbackrest/pgbackrest.conf}
+      - {from: patroni.conf, to: /recipe/patroni.conf}
+      - {from: database.py, to: /recipe/database.py}
+      - {from: dcs.py, to: /recipe/dcs.py}
+      - {from: member.py, to: /recipe/member.py}
+
+  # Patroni elects the primary through etcd. Both ports of etcd require a client certificate.
+  - name: db-etcd
+    count: 3
+    distinct: node
+    image: *image
+    args: [python3, /recipe/dcs.py]
+    secrets: [{name: db-etcd-key, env: DCS_KEY}]
+    files: [{from: dcs.py, to: /recipe/dcs.py}]
+    volumes: ["etcd:/var/lib/postgresql/data"]
+    resources: {cpu: 200m, memory: 128MiB, memory_limit: none}
+    restart: {attempts: -1}
+    stop_signal: SIGTERM
+    # In a drain, the primary on the same node hands over before this member stops.
+    shutdown_delay: 10s
+    services:
+      - checks:
+          - script: [etcdctl, endpoint, health, "--endpoints=https://127.0.0.1:2379",
+                     --cacert=/dev/shm/etcd.crt, --cert=/dev/shm/etcd.crt, --key=/dev/shm/etcd.key]
+            timeout: 8s
+
+  - name: db
+    count: 3
+    distinct: node
+    depends_on: {job: db-check-bucket, condition: completed}
+    image: *image
+    args: [python3, /recipe/member.py, serve]
+    env: *env
+    secrets: *secrets
+    files: *files
+    volumes: ["postgres:/var/lib/postgresql/data"]
+    # Raise the memory together with shared_buffers in patroni.conf.
+    resources: {cpu: 500m, memory: 512MiB, memory_limit: none}
+    docker: {shm_size: 256MiB}
+    restart: {attempts: -1}
+    stop_signal: SIGTERM
+    stop_timeout: 2m
+    # Connection pools never disconnect by themselves.
+    drain_timeout: 0s
+    ports:
+      sql: {to: 5432, address: 127.0.0.1}
+      api: {to: 8008, address: 127.0.0.1}
+    primary: {http: /primary, port: api}
+    services:
+      # A replica that lags or does not replicate raises an alert. The failures outlast an election.
+      - port: api
+        checks: [{http: "/read-only-quorum?lag=64MB", interval: 2s, failures: 25}]
+
+  # This job is unhealthy, and raises an alert, while WAL archiving fails or a base backup is overdue.
+  - name: db-monitor
+    depends_on: {job: db, condition: started}
+    image: *image
+    args: [sleep, infinity]
+    env: *env
+    secrets: *secrets
+    files: *files
+    docker: {ephemeral: true}
+    services: [{checks: [{script: [python3, /recipe/database.py, monitor], interval: 30s, timeout: 25s}]}]
