@@ -63,6 +63,12 @@ const RECIPES: &[Recipe] = &[
             "# A restore needs the secret db-backup-key, so keep a copy outside the cluster.",
         ],
     },
+    Recipe {
+        name: "redis-ha",
+        summary: "Three Redis servers with failover, which can lose the last writes",
+        files: files!("redis-ha": "redis.yml", "member.sh"),
+        next_steps: &["minijob secret set --generate redis-password", "minijob run redis-ha/redis.yml"],
+    },
 ];
 
 #[derive(Debug, clap::Args)]
