@@ -57,7 +57,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             }
             (None, None) => format!("{key}: starting, version {version}"),
         };
-        let submission = Submitted { key: key.clone(), written, failed_version };
+        let submission = Submitted { failed_version, ..Submitted::new(key.clone(), written) };
         args.follow.follow_write(&servers, submission, &summary, global).await
     })
 }

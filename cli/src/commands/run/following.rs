@@ -78,6 +78,7 @@ impl FollowArgs {
             reports = watch(servers, submitted, options, progress) => reports?,
             _ = tokio::signal::ctrl_c() => return print::interrupted(submitted, progress),
         };
+        print::without_report(submitted, &reports, progress)?;
         let exit = print::finish(&reports, options.pass_exit_code, progress)?;
         if !options.needs_all_copies {
             return Ok(exit);

@@ -26,7 +26,8 @@ use std::path::PathBuf;
 
 use import::compose::ProjectInfo;
 use proto::error::Error;
-use proto::model::Job;
+use proto::ids::JobKey;
+use proto::model::{Condition, Job};
 
 pub use following::FollowArgs;
 pub use images::{ImageUpdates, image_lines};
@@ -159,8 +160,11 @@ async fn deploy(
     docker::check_compose_conflict(&args.docker, &jobs, &projects, servers).await?;
 
     let ctrl_c = async { tokio::signal::ctrl_c().await.unwrap_or_default() };
-    let submitted =
+    let mut submitted =
         submit(servers, &jobs, &images, args.on_existing(), &args.message, ctrl_c, &mut progress).await?;
+    for submission in &mut submitted {
+        submission.is_prerequisite = jobs.iter().any(|job| waits_for_completion(job, &submission.key));
+    }
 
     // A removed job runs until the submitted jobs are healthy, unless it blocks them or the command does not wait.
     let (prune_now, prune_later): (Vec<_>, Vec<_>) =
@@ -178,6 +182,12 @@ async fn deploy(
         _ => prune::report_skipped(&prune_later, &mut progress),
     }
     result
+}
+
+fn waits_for_completion(job: &Job, other: &JobKey) -> bool {
+    let mut dependencies = job.groups.values().flat_map(|group| &group.depends_on);
+    job.key.namespace == other.namespace
+        && dependencies.any(|it| it.condition == Condition::Completed && it.job.as_ref() == Some(&other.name))
 }
 
 /// Returns whether a job keeps running unattended, or names alert channels itself.

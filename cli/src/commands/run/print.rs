@@ -37,6 +37,23 @@ pub(super) fn finish(reports: &[Report], pass_code: bool, progress: &mut Progres
     Ok(Exit::FAILED)
 }
 
+/// Reports the jobs that had no outcome yet when a prerequisite failed.
+pub(super) fn without_report(
+    submitted: &[Submitted],
+    reports: &[Report],
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    for Submitted { key, written, .. } in submitted {
+        if reports.iter().all(|report| report.key != *key) {
+            progress.live(&key.to_string(), &[]);
+            progress
+                .text(&format!("{key}: submitted, but not finished; check it with `minijob status {key}`"));
+            progress.write_json(&json_output(key, written, "left"))?;
+        }
+    }
+    Ok(())
+}
+
 /// Reports a failed job that is about to be rolled back.
 pub(super) fn before_rollback(report: &Report, progress: &mut Progress) -> Result<(), Failure> {
     progress.write_json(&report.to_json())?;

@@ -14,7 +14,7 @@ use super::submitted::Submitted;
 use crate::api_client::read::{self, Document};
 use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers, is_transient, pause_for_outage};
 use crate::exit::Failure;
-use crate::follow::{FollowState, Follower, Goal, live_lines, needs_polling};
+use crate::follow::{FollowState, Follower, Goal, Outcome, live_lines, needs_polling};
 use crate::output::{Progress, REDRAW_INTERVAL, Stderr, Tone};
 
 /// Default time for which `run` follows a job.
@@ -29,7 +29,7 @@ const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_CONCURRENT_JOBS: usize = 64;
 
 /// Follows jobs until each is healthy, completes, fails or times out. Keeps retrying while the servers are
-/// unreachable.
+/// unreachable. If a prerequisite fails, the jobs that have no outcome yet get no report.
 ///
 /// # Errors
 /// Fails on a permanent error, such as a purged job or a rejected token.
@@ -49,7 +49,7 @@ pub async fn watch(
             version: submission.failed_version.unwrap_or(submission.written.version),
             revision: submission.written.revision,
             changed: submission.written.changed,
-            wait_for_completion: follow.wait_for_completion,
+            wait_for_completion: follow.wait_for_completion || submission.is_prerequisite,
             skip_min_healthy_time: follow.skip_min_healthy_time,
         };
         let follower = Follower::new(goal).with_placement(submission.written.placement.as_ref());
@@ -59,8 +59,19 @@ pub async fn watch(
             .run()
     });
 
-    let results = futures::stream::iter(watches).buffer_unordered(MAX_CONCURRENT_JOBS);
-    let mut reports: Vec<Report> = results.try_collect().await?;
+    let mut results = futures::stream::iter(watches).buffer_unordered(MAX_CONCURRENT_JOBS);
+    let mut reports: Vec<Report> = Vec::new();
+    while let Some(report) = results.try_next().await? {
+        let is_prerequisite = submitted.iter().any(|it| it.key == report.key && it.is_prerequisite);
+        let has_failed = matches!(report.result, FollowResult::Finished(Outcome::Failed(_)));
+        reports.push(report);
+
+        // Its dependents would only run into the timeout, and delay the error until then.
+        if is_prerequisite && has_failed {
+            break;
+        }
+    }
+
     // Report in submission order, not completion order.
     reports.sort_by_key(|report| submitted.iter().position(|submission| submission.key == report.key));
     Ok(reports)
