@@ -7,6 +7,7 @@
 
 mod chaos;
 mod clients;
+mod databases;
 mod matrix;
 mod measure;
 mod names;

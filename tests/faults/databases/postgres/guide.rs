@@ -1,0 +1,31 @@
+//! The procedures of `docs/guides/databases.md` that involve no fault.
+
+use support::command::run_with_stdin;
+
+use super::stack::{MEMBER_HOSTS, Stack};
+
+#[test]
+#[ignore = "two minutes: tests/run --long databases"]
+fn single_server_becomes_replicated_and_loads_a_dump() {
+    let mut stack = Stack::start("postgres");
+    stack.sql("create database shop");
+    stack.sql_on("db -d shop", "create table orders as select 'teapot'").expect("a table");
+    let dump = stack.ok("exec db -- pg_dump -U postgres --create shop");
+    stack.sql("drop database shop");
+
+    stack.init("postgres-ha", &MEMBER_HOSTS);
+    stack.ok("secret set --generate db-replication db-api db-etcd-key");
+    stack.ok("stop --wait db");
+    stack.ok("run postgres-ha/db.yml");
+    stack.wait_until_replicated();
+    stack.assert_nothing_lost();
+
+    let load = Vec::from_iter("exec -i db.1 -- psql -h db -v ON_ERROR_STOP=1".split(' '));
+    let loaded = run_with_stdin(stack.cluster.user().command(&load), &dump);
+    assert_eq!(loaded.code, 0, "{loaded:?}");
+
+    assert!(stack.ok("exec db.0 -- patronictl list").contains("Cluster: db "));
+    assert!(stack.ok("exec db.0 -- patronictl reinit db db-2 --force --wait").contains("Success"));
+    stack.wait_until_replicated();
+    assert_eq!(stack.sql_on("db-2 -d shop", "table orders").as_deref(), Ok("teapot"));
+}

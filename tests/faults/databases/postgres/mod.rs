@@ -1,0 +1,9 @@
+//! The recipes `postgres` and `postgres-ha`, with real Patroni, etcd, PostgreSQL, pgBackRest and MinIO.
+
+mod backups;
+mod benchmark;
+mod failover;
+mod guide;
+mod inject;
+mod stack;
+mod writers;
