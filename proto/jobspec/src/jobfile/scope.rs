@@ -77,8 +77,17 @@ impl EnvScope<'_> {
     }
 }
 
-const BUILT_IN_NAMES: [&str; 7] =
-    ["job.name", "group.name", "alloc.id", "alloc.index", "alloc.number", "node.name", "node.address"];
+const BUILT_IN_NAMES: [&str; 9] = [
+    "job.name",
+    "job.namespace",
+    "group.name",
+    "task.name",
+    "alloc.id",
+    "alloc.index",
+    "alloc.number",
+    "node.name",
+    "node.address",
+];
 
 impl Scope<'_> {
     /// Reports an error for every `${...}` in `text` that cannot be resolved.
