@@ -212,6 +212,11 @@ fn run_progress(state: &State, job: &JobKey, id: u64) -> RunProgress {
 
     match (run.status, wait) {
         (RunStatus::Succeeded, _) => RunProgress::Ended(Ok(())),
+        (RunStatus::Running, _)
+            if state.live_allocs(record).any(|alloc| alloc.run == Some(id) && alloc.lost) =>
+        {
+            RunProgress::Active(format!("the node of {name} is down; waiting for it to return"))
+        }
         (RunStatus::Running, _) => RunProgress::Active(format!("{name} is filling the volumes; {logs}")),
         (RunStatus::Pending, Some(wait)) => {
             RunProgress::Unplaced(format!("{name} cannot start: {}", wait.message))
