@@ -8,6 +8,7 @@ use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::DEFAULT_NAMESPACE;
 use proto::model::access::{ADMIN_TOKEN, Role, Scope, only_namespace, show_scopes};
+use proto::names;
 use proto::wire::v1::Requester;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,10 +149,15 @@ impl Caller {
     /// Returns the filter for a list of jobs: those that the caller may see, in `namespace` unless it is empty.
     ///
     /// # Errors
-    /// `forbidden` without the `read` permission or a scope in the namespace.
+    /// `forbidden` without the `read` permission or a scope in the namespace, and `invalid` for an impossible name.
     pub fn listed<'a>(&'a self, namespace: &'a str) -> Result<impl Fn(&JobKey) -> bool + 'a, Error> {
         self.require(Capability::Read)?;
         self.namespace(namespace)?;
+        if !namespace.is_empty() && !names::is_name(namespace) {
+            let message = format!("`{}` is not the name of a namespace", namespace.escape_debug());
+            return Err(Error::invalid(message).hint("omit `namespace` to list all namespaces"));
+        }
+
         Ok(move |key: &JobKey| (namespace.is_empty() || key.namespace == namespace) && self.can_see(key))
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use proto::api::{Access, Capability, DurationParam, Operation};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, RequestId, Revision, random_request_id};
+use proto::units::show_duration;
 use proto::view::WriteResult;
 use proto::wire::v1::{self, agent_request};
 use server_core::state::{Kind, Outcome, State};
@@ -109,11 +110,28 @@ pub(in crate::api) fn parse_request_id(text: Option<&str>) -> Result<RequestId, 
 /// Longest blocking read. Proxies tend to close a request that takes longer.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Returns the latest snapshot once the state is newer than `seen`, or after `wait`, which is capped at `WAIT_MAX`.
-/// Returns immediately without `wait`.
-pub(super) async fn wait_for(cluster: &Cluster, seen: Revision, wait: Option<DurationParam>) -> Arc<State> {
+/// Returns the latest snapshot once the state is newer than `seen`, or after `wait`. Returns immediately without `wait`.
+///
+/// # Errors
+/// `invalid` if `wait` exceeds `WAIT_MAX`, or if `seen` is set without it.
+pub(super) async fn wait_for(
+    cluster: &Cluster,
+    seen: Revision,
+    wait: Option<DurationParam>,
+) -> Result<Arc<State>, Error> {
     match wait {
-        Some(DurationParam(wait)) if !wait.is_zero() => cluster.wait_for(seen, wait.min(WAIT_MAX)).await,
-        _ => cluster.snapshot(),
+        Some(DurationParam(wait)) if wait > WAIT_MAX => {
+            let message = format!(
+                "`wait` is {}, but at most {} is allowed",
+                show_duration(wait),
+                show_duration(WAIT_MAX)
+            );
+            Err(Error::invalid(message).hint("repeat the request with the `revision` of its response"))
+        }
+        Some(DurationParam(wait)) if !wait.is_zero() => Ok(cluster.wait_for(seen, wait).await),
+        None if seen != Revision::default() => {
+            Err(Error::invalid("`revision` has no effect without `wait`").hint("add `wait=30s`"))
+        }
+        _ => Ok(cluster.snapshot()),
     }
 }

@@ -179,7 +179,7 @@ impl Handler for StopJob {
 impl Handler for ListJobs {
     async fn handle(self, Call { context, cluster, caller, .. }: Call<'_>) -> Result<JobList, Error> {
         let is_listed = caller.listed(&self.namespace)?;
-        let state = wait_for(cluster, self.revision, self.wait).await;
+        let state = wait_for(cluster, self.revision, self.wait).await?;
         let mut list = views::job_list(&state, |record: &JobRecord| is_listed(&record.key), cluster.now());
         list.warnings.extend(cluster.skew().warnings());
         // The messages name tokens, which only an admin may list.
@@ -210,7 +210,7 @@ impl Handler for GetJob {
     async fn handle(self, call: Call<'_>) -> Result<JobStatus, Error> {
         // Refuse a namespace outside the scope before the wait.
         call.caller.job_key(&self.namespace, &self.name)?;
-        wait_for(call.cluster, self.revision, self.wait).await;
+        wait_for(call.cluster, self.revision, self.wait).await?;
         Ok(add_progress(call, job_status(call, &self.namespace, &self.name)?).await)
     }
 }

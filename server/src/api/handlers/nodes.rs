@@ -30,7 +30,7 @@ const DRAIN_MESSAGE_BYTES: usize = 1024;
 /// Lists all nodes, sorted by name.
 impl Handler for ListNodes {
     async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<NodeList, Error> {
-        let mut list = views::node_list(&*wait_for(cluster, self.revision, self.wait).await);
+        let mut list = views::node_list(&*wait_for(cluster, self.revision, self.wait).await?);
         list.items.iter_mut().for_each(|node| cluster.usage().add_to(node));
         Ok(list)
     }

@@ -45,7 +45,7 @@ impl Handler for Rebalance {
 impl Handler for GetRebalance {
     async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<RebalanceView, Error> {
         let listed = caller.listed(&self.namespace)?;
-        let state = wait_for(cluster, self.revision, self.wait).await;
+        let state = wait_for(cluster, self.revision, self.wait).await?;
         Ok(views::rebalance_status(&state, |record| listed(&record.key)))
     }
 }

@@ -37,7 +37,7 @@ impl Handler for GetRun {
         let id = self.id.parse::<u64>();
         let id = id.map_err(|_| Error::invalid(format!("`{}` is not a run number", self.id)))?;
         let key = caller.job_key(&self.namespace, &self.name)?;
-        let state = wait_for(cluster, self.revision, self.wait).await;
+        let state = wait_for(cluster, self.revision, self.wait).await?;
         let record = resolve::job(&state, caller, &key)?;
         let run = find(record, id)?.clone();
         let retry_at = record.runs.open.get(&id).and_then(|open| open.retry_at);

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use axum::Json;
-use proto::api::Access;
+use proto::api::{Access, Mode};
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
@@ -96,6 +96,11 @@ fn operation(
 ) -> Value {
     let mut parameters: Vec<Value> = path_params(endpoint.path).map(in_path).collect();
     parameters.extend(query_params(endpoint));
+    if endpoint.mode == Mode::LeaderRead {
+        let description = "Read this server's own state, which may be out of date but needs no leader.";
+        parameters.push(in_query("stale", &json!({ "type": "boolean", "description": description })));
+    }
+
     let failure =
         json!({ "description": "an error", "content": { "application/json": { "schema": error } } });
 

@@ -72,6 +72,11 @@ async fn errors_are_json_with_kind_and_hint() {
     assert_eq!(error_of("GET /v1/jobs/web/logs?task=wbe").await.3, "available tasks: web");
     assert_eq!(error_of("GET /nothing").await.2, "path `/nothing` not found");
     assert_eq!(error_of("PUT /v1/jobs").await.1, "invalid");
+    for path in
+        ["jobs?wait=99h", "jobs?revision=1", "events?limit=0", "events?limit=1001", "jobs?namespace=No_Such"]
+    {
+        assert_eq!(rig.request(&format!("GET /v1/{path}")).await.status, 400, "{path}");
+    }
     let (status, _, message, _) = error_of("GET /v1/jobs?wait=5").await;
     assert_eq!(status, 400);
     assert!(message.contains("`5` has no unit"), "{message}");

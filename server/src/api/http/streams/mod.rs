@@ -30,7 +30,11 @@ pub(crate) async fn events(
     headers: HeaderMap,
     Decoded(params, _): Decoded<Events>,
 ) -> Result<Response, HttpError> {
-    let max = EVENTS_PER_LIST;
+    let limit = params.limit.unwrap_or(EVENTS_PER_LIST);
+    if !(1..=EVENTS_PER_LIST).contains(&limit) {
+        return Err(Error::invalid(format!("`limit` is {limit}, expected 1 to {EVENTS_PER_LIST}")).into());
+    }
+
     let (is_sse, seen) = (accepts_events(&headers), sse::last_event_id(&headers));
     let follow = params.follow;
     let query = Events {
@@ -38,7 +42,7 @@ pub(crate) async fn events(
         // Resume at the last revision that the client saw, because it may not have received all events of
         // that revision.
         after: seen.map_or(params.after, |(revision, _)| Revision(revision.0.saturating_sub(1))),
-        limit: Some(params.limit.unwrap_or(max).clamp(1, max)),
+        limit: Some(limit),
         ..params
     };
     let lists = handlers::events(context.call(&caller), query)?;
