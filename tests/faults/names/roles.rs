@@ -150,3 +150,25 @@ fn route_leads_only_to_the_primary() {
         });
     }
 }
+
+#[test]
+fn host_name_of_a_container_hides_no_service_name() {
+    let mut cluster = Cluster::for_names(1);
+    cluster.start_docker(&[0]);
+    cluster.bootstrap();
+
+    let caller = cluster.caller(0);
+    let replicated = "count: 2\nprimary: {script: [sh, -c, 'test $MINIJOB_ALLOC_INDEX = 1']}";
+    cluster.deploy(&[
+        jobs::container("db", &format!("namespace: prod\n{replicated}")),
+        jobs::container("web", "namespace: prod"),
+        caller.job("caller", jobs::Driver::Container, "namespace: prod"),
+    ]);
+
+    for name in ["db", "db-0", "web"] {
+        let address = caller.resolve(&format!("{name}.prod.internal")).expect("a virtual address");
+        assert_eq!(caller.resolve(name), Ok(address));
+    }
+    let from_replica = cluster.run_ok(&["exec", "prod/db.0", "--", "probe", "get", "db", "80"]);
+    assert!(from_replica.contains(&caller.reach("db-1:80").alloc), "{from_replica}");
+}

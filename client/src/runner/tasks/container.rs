@@ -57,7 +57,7 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
         }),
         has_siblings: group.has_siblings(),
         job: format!("{}/{}", spec.namespace, spec.job),
-        networks: if is_shared { Vec::new() } else { attachments(group, [task_name]) },
+        networks: if is_shared { Vec::new() } else { attachments(spec, [task_name]) },
         sandbox: is_shared.then(|| Box::new(sandbox(spec, settings, label.clone()))),
         label,
         ..Container::from_settings(settings.clone())
@@ -65,7 +65,7 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
     if let Some(one_off) = spec.one_off {
         adapt_to_one_off(&mut container, one_off);
     }
-    leave_default_bridge(container, &spec.namespace, task_name)
+    join_default_network(container, spec, task_name)
 }
 
 /// Removes the published ports and the network aliases, and joins the network of the running allocation.
@@ -96,23 +96,42 @@ pub fn apply_permissions(container: &mut Container, node: &NodeSettings) {
 }
 
 /// Docker's default bridge belongs to the default namespace. Each other namespace has a network in its place.
-fn leave_default_bridge(mut container: Container, namespace: &str, hostname: &str) -> Container {
-    let is_on_default = container.settings.network == Network::Bridge
-        && container.networks.is_empty()
-        && !container.has_siblings;
-    if is_on_default && namespace != model::DEFAULT_NAMESPACE {
-        let name = format!("{}{namespace}", Attachment::NAMESPACE_PREFIX);
+///
+/// Also derives the default host name from `name`. Docker resolves a host name itself, so it must not hide a service name.
+fn join_default_network(mut container: Container, spec: &Spec, name: &str) -> Container {
+    /// Leaves room for a suffix within the 63 characters of a host name.
+    const MAX_STEM: usize = 48;
+
+    if container.settings.network != Network::Bridge || !container.networks.is_empty() {
+        return container;
+    }
+
+    let mut hostname = name.to_owned();
+    if spec.group.primary.is_some() {
+        // In a replica, the group's name must lead to the primary too.
+        hostname.truncate(MAX_STEM);
+        hostname += &format!("-{}", spec.index);
+    }
+
+    if !container.has_siblings && spec.namespace != model::DEFAULT_NAMESPACE {
+        let name = format!("{}{}", Attachment::NAMESPACE_PREFIX, spec.namespace);
         let network = model::NamedNetwork { name, ..Default::default() };
         container.networks.push(Attachment { network, endpoint: Endpoint::default() });
-        if container.settings.uts.is_none() {
-            container.settings.hostname.get_or_insert_with(|| hostname.to_owned());
-        }
+
+        // On this network, the containers of all other jobs resolve the host name.
+        hostname.truncate(MAX_STEM);
+        hostname += ".container";
+    }
+
+    if container.settings.uts.is_none() && container.settings.network_of.is_none() {
+        container.settings.hostname.get_or_insert(hostname);
     }
     container
 }
 
 /// Returns the named networks of tasks that share a network namespace. On each network, all their names resolve.
-fn attachments<'g>(group: &'g Group, tasks: impl IntoIterator<Item = &'g str>) -> Vec<Attachment> {
+fn attachments<'g>(spec: &'g Spec, tasks: impl IntoIterator<Item = &'g str>) -> Vec<Attachment> {
+    let group = &spec.group;
     let (mut names, mut endpoints) = (Vec::new(), BTreeMap::<&String, Endpoint>::new());
     for task in tasks {
         let Some(container) = group.tasks[task].container() else { continue };
@@ -128,6 +147,10 @@ fn attachments<'g>(group: &'g Group, tasks: impl IntoIterator<Item = &'g str>) -
     }
     let attach = |(key, mut endpoint): (&String, Endpoint)| {
         endpoint.aliases.extend(names.clone());
+        if group.primary.is_some() {
+            // Docker would answer with this node's copy, whatever its role.
+            endpoint.aliases.retain(|alias| *alias != spec.group_name);
+        }
         Some(Attachment { network: group.networks.get(key)?.clone(), endpoint })
     };
     endpoints.into_iter().filter_map(attach).collect()
@@ -152,10 +175,9 @@ fn sandbox(spec: &Spec, base: &model::Container, label: String) -> Container {
     settings.digest.clone_from(&base.digest);
     settings.entrypoint = Some(vec!["/minijob/pause".into()]);
     settings.init = false;
-    let networks = attachments(group, names().map(String::as_str));
+    let networks = attachments(spec, names().map(String::as_str));
     // The host name must not depend on which task starts first.
-    let hostname = names().find_map(|name| group.tasks[name].container()?.hostname.clone());
-    settings.hostname = hostname.or(networks.is_empty().then(|| spec.group_name.clone()));
+    settings.hostname = names().find_map(|name| group.tasks[name].container()?.hostname.clone());
     settings.aliases = names().cloned().collect();
     for member in group.tasks.values().filter(|task| is_shared(task)).filter_map(|task| task.container()) {
         let lists = [
@@ -178,7 +200,7 @@ fn sandbox(spec: &Spec, base: &model::Container, label: String) -> Container {
         label,
         ..Container::from_settings(settings)
     };
-    leave_default_bridge(sandbox, &spec.namespace, &spec.group_name)
+    join_default_network(sandbox, spec, &spec.group_name)
 }
 
 fn docker_volume(group: &Group, mount: &Mount) -> Option<DockerVolume> {
