@@ -6,6 +6,7 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ pub const IGNORED: [&str; 2] = [LOST_AND_FOUND, STAGING];
 const PREFIXES: [&str; 2] = ["trusted.minijob.", "user.minijob."];
 const MARK: &str = "id";
 const FLAG: &str = "flag";
+const INODE: &str = "inode";
 const FLAGS: [(DataFlag, &str); 3] =
     [(DataFlag::Filled, "filled"), (DataFlag::Settled, "settled"), (DataFlag::Superseded, "superseded")];
 
@@ -128,6 +130,33 @@ pub fn mark(path: &Path, mut flag: Option<DataFlag>) -> io::Result<DataState> {
     Ok(marked)
 }
 
+/// Stores the inode number of a directory that a task has mounted, for [`is_copy`].
+///
+/// # Errors
+/// Any I/O error.
+pub fn record_inode(path: &Path) -> io::Result<()> {
+    let dir = open(path)?;
+    let inode = dir.metadata()?.ino().to_string();
+    if get(&dir, INODE)?.as_ref() == Some(&inode) {
+        return Ok(());
+    }
+
+    // On a full disk, no number is better than an old one.
+    remove(&dir, INODE)?;
+    set(&dir, INODE, &inode, XattrFlags::empty())
+}
+
+/// Returns whether the directory has been copied, with its attributes, since [`record_inode`]. This is a fault only if the
+/// same task still runs, because a restored disk may have other inode numbers.
+///
+/// # Errors
+/// Any I/O error.
+pub fn is_copy(path: &Path) -> io::Result<bool> {
+    let dir = open(path)?;
+    let inode = dir.metadata()?.ino().to_string();
+    Ok(get(&dir, INODE)?.is_some_and(|recorded| recorded != inode))
+}
+
 /// Removes the mark and the flag of a directory, so that no task starts on it until a user accepts it.
 ///
 /// # Errors
@@ -143,6 +172,7 @@ pub fn unmark(path: &Path) -> io::Result<()> {
 /// # Errors
 /// Any I/O error.
 pub fn replace(to: &File, from: Option<&File>) -> io::Result<()> {
+    remove(to, INODE)?;
     for name in [MARK, FLAG] {
         remove(to, name)?;
         if let Some(from) = from

@@ -178,6 +178,25 @@ fn loss_is_reported_although_the_task_goes_on_with_new_files() {
 }
 
 #[test]
+fn loss_while_the_agent_is_down_is_reported() {
+    let cluster = &mut start(1, |_| {});
+    for name in ["intact", "notes", "posts"] {
+        let volume = format!("path: /srv/{name}, create: true");
+        cluster.deploy(&[job(name, "touch -d yesterday /mnt/db; sleep 999", &volume, "")]);
+        let is_settled = format!("getfattr -d -m flag {name} | grep -q settled");
+        cluster.on_disk(0, &format!("timeout 60 sh -c 'until {is_settled}; do sleep 0.1; done'"));
+    }
+
+    cluster.kill_agent(0);
+    cluster.on_disk(0, "rm notes/db; touch notes/db; mv posts original; cp -a original posts");
+    cluster.start_agent(0);
+
+    let reports = ["/srv/notes was emptied", "/srv/posts was deleted or replaced"];
+    let status = cluster.wait_output(&["node", "status", "n0"], &reports);
+    assert!(!status.contains("/srv/intact was"), "{status}");
+}
+
+#[test]
 fn old_copy_stays_protected_after_the_report_of_a_loss_has_ended() {
     let cluster = &mut start(2, |_| {});
     cluster.deploy(&[wiki()]);

@@ -120,6 +120,10 @@ impl Alloc {
         let kept = kept.map(|name| (Volume::new(VolumeSource::Docker(name.clone())), true));
         let declared = group.data_volumes().map(|volume| (volume.clone(), group.writes_to(&volume.source)));
 
+        // A start clears the flags, but a reattached task has not started again.
+        let was_unwatched = is_start && self.is_reattaching;
+        let is_start = is_start && !self.is_reattaching;
+
         let mut markings = Vec::new();
         for (volume, is_written) in declared.chain(kept) {
             if is_written || !self.spec.data.contains_key(volume.source.name()) {
@@ -127,7 +131,7 @@ impl Alloc {
                 let flag = is_guarded.then_some(DataFlag::Filled);
                 let mounted =
                     self.volumes_in_use.lock().get(volume.source.name()).and_then(|marked| marked.directory);
-                markings.push(Marking { volume, flag, is_in_use, mounted });
+                markings.push(Marking { volume, flag, is_in_use, was_unwatched, mounted });
             }
         }
         markings

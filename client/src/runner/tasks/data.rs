@@ -22,6 +22,8 @@ pub struct Marking {
     pub flag: Option<DataFlag>,
     /// Whether a task is running, and could still empty the volume.
     pub is_in_use: bool,
+    /// Whether the task has run without an agent, so that no watch could notice a loss.
+    pub was_unwatched: bool,
     /// The directory that the previous marking has found under the running tasks.
     pub mounted: Option<Directory>,
 }
@@ -162,7 +164,7 @@ pub async fn mark(
     marking: Marking,
     conditions: Conditions,
 ) -> io::Result<Marked> {
-    let Marking { volume, mut flag, is_in_use, mounted } = marking;
+    let Marking { volume, mut flag, is_in_use, was_unwatched, mounted } = marking;
     let name = volume.source.name().to_owned();
     let expected = spec.data.get(&name).copied();
     let watcher = context.data_watcher.clone();
@@ -188,18 +190,21 @@ pub async fn mark(
         }
 
         // The task goes on writing to the original, so a copy that has taken its place is outdated.
-        if let Some(path) = &path
-            && let Some(mounted) = mounted
-            && Directory::find(path, found.id).is_some_and(|now| now.is_copy_of(mounted))
-        {
+        let is_copy = |path: &Path| match mounted {
+            Some(mounted) => Directory::find(path, found.id).is_some_and(|now| now.is_copy_of(mounted)),
+            None => was_unwatched && data_mark::is_copy(path).unwrap_or(false),
+        };
+        if let Some(path) = path.as_deref().filter(|path| is_copy(path)) {
             report_loss("deleted or replaced");
             data_mark::unmark(path)?;
-            return Ok(Marked { directory: Some(mounted), ..Marked::default() });
+            return Ok(Marked { directory: mounted, ..Marked::default() });
         }
 
         let had_files =
             found.flag == Some(DataFlag::Settled) || (is_in_use && found.flag == Some(DataFlag::Filled));
-        if had_files && found.content == DataContent::Empty {
+        let has_only_new_files = |path: &Path| matches!(data_mark::flag_in_use(path), Ok(None));
+        let was_refilled = was_unwatched && path.as_deref().is_some_and(has_only_new_files);
+        if had_files && (found.content == DataContent::Empty || was_refilled) {
             report_loss("emptied");
         }
 
@@ -215,6 +220,11 @@ pub async fn mark(
         }
 
         let id = location.mark(flag)?.map(|marked| marked.id);
+        if let Some(path) = &path {
+            // Without the number, only a replacement while the agent is down goes unnoticed.
+            data_mark::record_inode(path).ok();
+        }
+
         let directory = path.zip(id).and_then(|(path, id)| Directory::find(&path, id));
         Ok(Marked { id, directory, watch })
     };
