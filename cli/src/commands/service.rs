@@ -123,7 +123,7 @@ fn rows(service: &ServiceName) -> Vec<Vec<Cell>> {
 
     let primary = match &roles.primary {
         Some(alloc) => Cell::toned(Tone::Good, format!("primary {alloc}")),
-        None => Cell::toned(Tone::Bad, "no primary"),
+        None => Cell::toned(Tone::Bad, "no single primary"),
     };
     let expected = service.copies.saturating_sub(1).max(roles.healthy_replicas);
     let replicas = healthy_count(roles.healthy_replicas, expected);

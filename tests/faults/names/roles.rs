@@ -26,7 +26,7 @@ fn set_checks(cluster: &Cluster, commands: [&str; 2]) {
 
 fn start(more: impl Fn(&Cluster) -> String) -> (Cluster, Caller) {
     let cluster = Cluster::start_for_names(3);
-    cluster.run_ok(&["operator", "settings", "set", "node_timeout=2m"]);
+    cluster.run_ok(&["operator", "settings", "set", "node_timeout=15s"]);
     cluster.run_ok(&["alert", "add", "command", "/bin/true"]);
     set_checks(&cluster, ["true", "false"]);
 
@@ -95,18 +95,13 @@ fn claim_without_confirmation_lasts_until_another_copy_has_one() {
 fn servers_learn_the_role_of_a_lost_copy_from_the_other_nodes() {
     let (mut cluster, caller) = start(|_| "disconnect: {replace: false}".to_owned());
     let host = host_of(&caller.reach("db-1:80").node);
-    cluster.run_ok(&["operator", "settings", "set", "node_timeout=10s"]);
-    // An agent gets the setting when it registers.
-    cluster.kill_agent(host);
-    cluster.start_agent(host);
-    cluster.wait_output(&["exec", "db.1", "--", "echo", "connected"], &["connected\n"]);
     cluster.cut(0, host);
     cluster.wait_output(&["alert", "list", "--json"], &["node_lost"]);
 
     set_checks(&cluster, ["false", "true"]);
     cluster.wait_output(&["service", "list"], &["primary db.1"]);
     set_checks(&cluster, ["false", "false"]);
-    cluster.wait_output(&["service", "list"], &["no primary"]);
+    cluster.wait_output(&["service", "list"], &["no single primary"]);
 }
 
 #[test]

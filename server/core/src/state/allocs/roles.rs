@@ -125,7 +125,10 @@ impl State {
         let check = spec.primary.as_ref()?;
 
         let tolerance = match fault {
-            RoleFault::MultiplePrimaries => OVERLAP_TIME.saturating_add(check.interval),
+            // The last report of a silent node counts until that node is lost.
+            RoleFault::MultiplePrimaries => {
+                OVERLAP_TIME.max(self.settings.node_timeout).saturating_add(check.interval)
+            }
             RoleFault::NoPrimary if roles.primary.is_some() => ELECTION_TIME,
             // The engine may first have to create or recover its data.
             RoleFault::NoPrimary => spec.update.healthy_deadline,
@@ -139,7 +142,7 @@ impl State {
             [] => format!("{name} has no primary: no copy passes `{probe}`"),
             [only] => format!("{name} has no confirmed primary: `{probe}` has no result for {only}"),
             _ => format!(
-                "{name} takes no new connections, because it has several primaries: {}",
+                "{name} has several primaries, so new connections reach none: {}",
                 copies.join(" and ")
             ),
         };

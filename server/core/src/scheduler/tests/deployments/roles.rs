@@ -130,3 +130,17 @@ fn more_members_than_nodes_are_refused() {
     let outcome = World::new(2).put(database("old"));
     assert!(format!("{outcome:?}").contains("3 copies, but the cluster has 2"), "{outcome:?}");
 }
+
+#[test]
+fn lower_count_never_removes_the_primary() {
+    let mut cluster = Cluster::new(3, database("old"));
+    cluster.primaries = vec![cluster.ids()[1]];
+    cluster.run(1);
+
+    let outcome = cluster.world.put(with(database("old"), |group| group.count = 1));
+    assert!(format!("{outcome:?}").contains("web.1, which is the primary"), "{outcome:?}");
+
+    cluster.put(with(database("old"), |group| group.count = 2));
+    cluster.run(20);
+    assert_eq!((cluster.primaries.len(), cluster.occupants().len()), (1, 2));
+}

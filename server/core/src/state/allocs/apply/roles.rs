@@ -118,6 +118,28 @@ impl State {
         }
     }
 
+    /// Refuses a lower count that removes the primary's slot. The engine could hand over to a copy that is leaving too,
+    /// and the remaining ones may lack the last writes.
+    pub(in crate::state) fn reject_removal_of_primary(
+        &self,
+        record: &JobRecord,
+        job: &Job,
+    ) -> Option<Rejection> {
+        let (primary, count) = job.groups.iter().find_map(|(name, spec)| {
+            let primary = self.primary_of(record, name)?;
+            let is_lower = spec.count > 0 && spec.count < record.spec(name)?.count;
+            (is_lower && primary.index >= spec.count).then_some((primary, spec.count))
+        })?;
+
+        let slot = JobKey::new(&job.key.namespace, primary.name());
+        let hint =
+            format!("first switch over to a slot below {count}, for example with `minijob restart {slot}`");
+        Some(
+            Rejection::refused(format!("a count of {count} would remove {slot}, which is the primary"))
+                .hint(hint),
+        )
+    }
+
     /// Refuses more members than there are nodes. An engine that lacks members may never reach its quorum, or would run
     /// without the redundancy that its user expects.
     pub(in crate::state) fn reject_if_too_few_nodes(&self, job: &Job) -> Option<Rejection> {
