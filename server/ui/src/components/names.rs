@@ -2,7 +2,7 @@
 
 use askama::Template;
 use proto::links;
-use proto::view::ServiceName;
+use proto::view::{RoleNames, ServiceName};
 
 use super::{Badge, Tone};
 
@@ -24,11 +24,25 @@ impl<'a> NameTable<'a> {
 }
 
 fn health(service: &ServiceName) -> Badge {
-    let tone = match (service.healthy, service.copies) {
+    let Some(roles) = service.roles.as_ref().filter(|_| service.copies > 0) else {
+        return healthy_count(service.healthy, service.copies);
+    };
+    match &roles.primary {
+        Some(alloc) => Badge::new(Tone::Good, &format!("primary {alloc}")),
+        None => Badge::new(Tone::Bad, "no single primary"),
+    }
+}
+
+fn replica_health(service: &ServiceName, roles: &RoleNames) -> Badge {
+    healthy_count(roles.healthy_replicas, service.copies.saturating_sub(1).max(roles.healthy_replicas))
+}
+
+fn healthy_count(healthy: u32, copies: u32) -> Badge {
+    let tone = match (healthy, copies) {
         (_, 0) => return Badge::new(Tone::Idle, "not running"),
         (0, _) => Tone::Bad,
         (healthy, copies) if healthy < copies => Tone::Warn,
         _ => Tone::Good,
     };
-    Badge::new(tone, &format!("{} of {} healthy", service.healthy, service.copies))
+    Badge::new(tone, &format!("{healthy} of {copies} healthy"))
 }
