@@ -43,7 +43,6 @@ const TIPS: &[(&[&str], &str)] = &[
     (&["inspect", "describe", "get"], "use `minijob status JOB`, `minijob why JOB` or `minijob export JOB`"),
     (&["stats"], "`minijob top` shows CPU and memory usage"),
     (&["backup", "snapshot"], "back up the cluster with `minijob operator snapshot save FILE`"),
-    (&["init"], "`minijob run --generate -- COMMAND` prints a job file"),
     (&["compose", "stack"], "`minijob run docker-compose.yml` runs a compose file"),
 ];
 

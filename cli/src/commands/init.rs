@@ -16,7 +16,8 @@ Examples:
   minijob init postgres-ha  Write the directory postgres-ha
 
 The files are ordinary job files for you to edit and keep in version control.
-The command prints the next steps, and never overwrites a file.";
+The command prints the next steps, and never overwrites a file.
+For your own program, `minijob run --generate -- COMMAND` prints a job file.";
 
 struct Recipe {
     /// Also the name of the directory that `init` creates.
