@@ -208,6 +208,8 @@ fn old_copy_stays_protected_after_the_report_of_a_loss_has_ended() {
     cluster.on_disk(1, "rm wiki/*; head -c 1M /dev/zero >wiki/page");
     cluster.wait_output(&["node", "status", "n1"], &["/srv/wiki was emptied"]);
 
+    // While the flag is there, the next agent would report the loss again.
+    cluster.on_disk(1, &format!("timeout 80 sh -c 'while {is_settled}; do sleep 0.1; done'"));
     cluster.kill_agent(1);
     cluster.start_agent(1);
     cluster.wait_output(&["events", "--json"], &["monitored_up"]);
