@@ -5,6 +5,7 @@ pub(super) mod problems;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::model::{Run, RunStatus};
@@ -182,7 +183,11 @@ impl State {
     #[must_use]
     pub fn run_given_up_at(&self, open: &OpenRun) -> Option<Timestamp> {
         let alloc = self.allocs.get(open.run.alloc.filter(|_| open.is_unreachable)?)?;
-        Some(alloc.lost_at?.plus(alloc.fence.map_or(self.settings.lost_run_timeout, fence_wait)))
+
+        // A replaced node does not return. Its run would delay the first backup after a recovery.
+        let is_replaced = self.nodes.get(&alloc.node).is_some_and(|node| node.is_replaced());
+        let timeout = if is_replaced { Duration::ZERO } else { self.settings.lost_run_timeout };
+        Some(alloc.lost_at?.plus(alloc.fence.map_or(timeout, fence_wait)))
     }
 
     /// Returns the node to which the data of a job with runs is bound, and the nodes of the runs that use local data.

@@ -1,13 +1,13 @@
 //! Runs whose node is lost.
 
 use proto::ids::ServerId;
-use proto::model::StopReason;
+use proto::model::{NodeIdentity, StopReason};
 
 use super::*;
 use crate::controllers::GcController;
 use crate::scheduler::schedule;
 use crate::state::{Setting, SettingChange, SettingValue};
-use crate::testing::CLUSTER_EPOCH;
+use crate::testing::{CLUSTER_EPOCH, node_identity};
 
 fn on_request(limit: u32) -> Job {
     let base = periodic(Overlap::Skip, IfMissed::RunOnce);
@@ -198,4 +198,15 @@ fn returning_run_wins_against_its_repetition() {
         exit_all(&mut world, 0);
         assert_eq!(records(&world), "-:succeeded");
     }
+}
+
+#[test]
+fn run_on_a_replaced_node_blocks_no_later_run() {
+    let (mut world, first) = lose_first_run(periodic(Overlap::Skip, IfMissed::RunOnce));
+    let name = world.state.node_name(world.alloc(first).node);
+    let identity = NodeIdentity { name, ..node_identity(9) };
+    world.apply(Kind::RegisterNode { identity, reported: Vec::new(), seen: None });
+
+    pass(&mut world, 0);
+    assert_eq!(records(&world), "1:lost");
 }

@@ -214,7 +214,7 @@ impl State {
     }
 
     /// Marks the jobs of the node's live allocations as dirty.
-    fn mark_jobs_of(&self, id: NodeId, changes: &mut Changes) {
+    pub(super) fn mark_jobs_of(&self, id: NodeId, changes: &mut Changes) {
         let Some(node) = self.nodes.get(&id) else { return };
         let live = self.allocs_on(node).filter(|alloc| !alloc.is_terminal());
         changes.jobs.extend(live.map(|alloc| alloc.job.as_ref().clone()));

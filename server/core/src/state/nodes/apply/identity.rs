@@ -166,6 +166,9 @@ impl State {
             nodes.insert(new);
         }
 
+        // The runs on the old node can be given up now.
+        self.mark_jobs_of(*id, changes);
+
         let new_name = self.node_name(new);
         for key in self.jobs_pinned_to(old) {
             let Some(record) = self.jobs.get_mut(&key) else { continue };
