@@ -215,7 +215,6 @@ impl Work {
         self.aside(volume, tag)?.take(&root, &self.cancel)
     }
 
-    /// Replaces the volume's data with a copy of the data that was set aside under `tag`.
     fn mark(&self, volume: &Volume, flag: Option<DataFlag>) -> io::Result<Option<DataState>> {
         let location = self.data_location(volume)?;
         // A missing or inaccessible volume has nothing to remove.
@@ -228,6 +227,7 @@ impl Work {
         location.mark(flag)
     }
 
+    /// Replaces the volume's data with a copy of the data that was set aside under `tag`.
     fn copy_back(&self, tag: &str) -> io::Result<()> {
         let volume = self.only_volume()?;
         let aside = self.aside(volume, tag)?;

@@ -97,7 +97,7 @@ pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
     })
 }
 
-/// Starts a run without parameters, and returns its ID once it has succeeded.
+/// Starts a run, and returns its ID once it has succeeded.
 pub async fn run_to_success(
     servers: &Servers,
     global: &Global,
