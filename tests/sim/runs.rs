@@ -4,7 +4,8 @@
 //! - `single_start`: a run starts in one allocation, unless the job asks for retries or replacements, or a user
 //!   restarts it.
 //! - `run_limit`: no more runs are placed at once than the job allows. A run on a lost node counts until its fence or
-//!   `lost_run_timeout` has expired, unless it is placed again or its job was stopped.
+//!   `lost_run_timeout` has expired, unless it is placed again or its job was stopped. Without a fence, it also ends
+//!   when another host replaces its node.
 //! - `undisturbed_runs`: only a user, a node, a preemption or `overlap: replace` stops a run. A new version does not.
 //!   Neither does the return of its node, unless the run has a fence or local data, or may be placed again.
 //!
@@ -182,6 +183,8 @@ impl JobChecks {
         self.unreachable.retain(|id, lost_at| {
             let alloc = state.allocs.get(*id).filter(|it| it.lost && !it.is_terminal() && !record.stopped);
             let alloc = alloc.filter(|it| !is_ended_by_restore(step, it));
+            let is_replaced = |node| state.nodes.get(&node).is_some_and(|node| node.is_replaced());
+            let alloc = alloc.filter(|it| it.fence.is_some() || !is_replaced(it.node));
             alloc.is_some_and(|it| now.since(*lost_at) < it.fence.unwrap_or(state.settings.lost_run_timeout))
         });
     }
