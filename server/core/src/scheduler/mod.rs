@@ -40,7 +40,7 @@ pub use precedence::Precedence;
 pub use queue::SchedulingQueue;
 pub use rebalance::{RebalancePlan, plan_rebalance, shared_node_warnings};
 pub(crate) use reconcile::{fits_elsewhere, stop_time_of};
-pub use restore::{RestoreRequest, plan_restore};
+pub use restore::{RestoreRequest, check_unreplicated, plan_restore};
 pub use simulate_loss::{GroupLoss, Loss, simulate_loss};
 pub use system::{DesiredSlots, desired_slots};
 pub use transfer::{check_target, choose_target, plan_transfer};

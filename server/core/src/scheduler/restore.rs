@@ -42,13 +42,16 @@ pub fn plan_restore(
         }
         (None, Some(name)) if request.parameters.is_empty() => {
             let (place, tag) = find_old_copy(state, record, name, node, &mut filled)?;
-            check_unreplicated(record, &filled)?;
             node = Some(place);
             Source::OldCopy(tag)
         }
         (None, None) if request.parameters.is_empty() => Source::Manual,
         _ => return Err(Error::invalid("a restore needs either a job with its parameters, or an old copy")),
     };
+
+    if !matches!(source, Source::Job { .. }) {
+        check_unreplicated(record, &filled)?;
+    }
 
     let mut transfer = plan_transfer(state, record, &filled, (request.id, Phase::Emptying))?;
     if let Some(active) = record.active_transfer()
@@ -147,16 +150,22 @@ fn find_old_copy(
     Ok((place, copy.tag.clone().ok_or_else(missing)?))
 }
 
-/// Refuses to put an old copy into one of several replicas. Only a restore job can make the other replicas
-/// follow the restored data.
-fn check_unreplicated(record: &JobRecord, filled: &[BoundVolume]) -> Result<(), Error> {
+/// Checks that the volumes can be filled from an old copy or a tar file.
+///
+/// # Errors
+/// `refused` for one of several replicas. Only a restore job can make the other replicas follow the new data.
+pub fn check_unreplicated(record: &JobRecord, filled: &[BoundVolume]) -> Result<(), Error> {
     let mut groups = filled.iter().filter_map(|bound| record.spec(&bound.slot.0));
     if !groups.any(|spec| spec.primary.is_some() && spec.count > 1) {
         return Ok(());
     }
 
-    let message = format!("job `{}` is replicated, so its primary would overwrite the old copy", record.key);
-    Err(Error::refused(message).hint("restore a backup with `--from FILE`"))
+    let message = format!("job `{}` is replicated, so its primary would overwrite this data", record.key);
+    let hint = format!(
+        "load the data through the primary, or run `minijob volume restore {} --from FILE`",
+        record.key
+    );
+    Err(Error::refused(message).hint(hint))
 }
 
 fn check_node(state: &State, record: &JobRecord, transfer: &Transfer, source: &Source) -> Result<(), Error> {

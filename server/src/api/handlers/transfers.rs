@@ -7,7 +7,7 @@ use proto::ids::{JobKey, NodeId, random_u64};
 use proto::model::DataContent;
 use proto::view::{TransferPhase, TransferView};
 use proto::wire::v1;
-use server_core::scheduler::{RestoreRequest, plan_restore, plan_transfer};
+use server_core::scheduler::{RestoreRequest, check_unreplicated, plan_restore, plan_transfer};
 use server_core::state::volumes::{Phase, Step, Transfer};
 use server_core::state::{JobRecord, State};
 use tracing::Instrument as _;
@@ -175,6 +175,9 @@ pub async fn archive(
     let record = find_job(&state, caller, namespace, target)?;
     let name = if options.volume.is_empty() { None } else { Some(options.volume.as_str()) };
     let found = state.find_volume(record, target, name)?;
+    if options.import {
+        check_unreplicated(record, std::slice::from_ref(&found))?;
+    }
 
     let phase = if options.import { Phase::Restoring } else { Phase::Exporting };
     let verb = if options.import { "import" } else { "export" };

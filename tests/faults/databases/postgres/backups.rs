@@ -51,6 +51,8 @@ fn bad_input_is_refused_before_a_member_stops() {
     stack.refused(&format!("{RESTORE_HA} 2999-01-01T00:00:00Z"), "in the future");
     stack.refused(&format!("{RESTORE_HA} 2020-01-01"), "a time with a zone");
 
+    stack.refused("volume import db.1 --replace", "is replicated");
+
     stack.edit("pgbackrest.conf", "bucket=backups", "bucket=misspelled");
     stack.refused(&format!("{RESTORE_HA} latest"), "cannot read the bucket");
     let since = now();

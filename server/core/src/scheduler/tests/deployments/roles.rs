@@ -3,6 +3,7 @@
 use proto::model::{Probe, ReplicationRole, RoleCheck};
 
 use super::*;
+use crate::scheduler::{RestoreRequest, plan_restore};
 
 fn script(name: &str) -> Probe {
     Probe::Script(vec![name.into()])
@@ -143,4 +144,14 @@ fn lower_count_never_removes_the_primary() {
     cluster.put(with(database("old"), |group| group.count = 2));
     cluster.run(20);
     assert_eq!((cluster.primaries.len(), cluster.occupants().len()), (1, 2));
+}
+
+#[test]
+fn one_member_cannot_be_restored_by_hand() {
+    let cluster = Cluster::new(3, database("old"));
+    let state = &cluster.world.state;
+
+    let request = RestoreRequest { target: "web.1".into(), ..Default::default() };
+    let error = plan_restore(state, cluster.record(), &request, state.now).unwrap_err();
+    assert!(error.message.contains("is replicated"), "{error:?}");
 }
