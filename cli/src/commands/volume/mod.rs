@@ -41,9 +41,9 @@ pub enum VolumeCommand {
     List,
     /// Let waiting allocations start elsewhere without their data
     Release {
-        /// Job or allocation (web.0 or shop.api.0)
-        #[arg(value_name = "JOB or ALLOC")]
-        target: String,
+        /// Jobs or allocations (web.0 or shop.api.0)
+        #[arg(value_name = "JOB or ALLOC", required = true)]
+        targets: Vec<String>,
     },
     /// Copy the volumes of a job to another node, and run the job there
     Move {
@@ -118,7 +118,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.command {
         VolumeCommand::List => list(global),
         VolumeCommand::Rm { name, node, yes } => remove(global, name, node.as_deref(), *yes),
-        VolumeCommand::Release { target } => rebind(global, target, None),
+        VolumeCommand::Release { targets } => release(global, targets),
         VolumeCommand::Move { target, node, no_copy: true, .. } => rebind(global, target, Some(node)),
         VolumeCommand::Move { target, node, yes, follow, .. } => {
             transfer::move_to(global, target, node, *yes, follow)
@@ -150,6 +150,14 @@ fn archive(global: &Global, selected: &OneVolume, options: ArchiveOptions) -> Re
     let archive = Some(ArchiveOptions { volume: selected.volume.clone().unwrap_or_default(), ..options });
     let start = ExecStart { namespace: namespace.into(), alloc: name.into(), archive, ..Default::default() };
     exec::pipe(global, start, is_import)
+}
+
+/// Releases the targets in their order, and stops at the first error.
+fn release(global: &Global, targets: &[String]) -> Result<Exit, Failure> {
+    for target in targets {
+        rebind(global, target, None)?;
+    }
+    Ok(Exit::SUCCESS)
 }
 
 /// Binds the slots to `node` without copying their data. Without a node, it releases their bindings.

@@ -104,8 +104,8 @@ fn empty_members_replace_the_dead_host_of_slot_zero() {
 
     stack.cut_power(&[stack.member("name", "db.0").1]);
     stack.cluster.wait_output(&["why", "db"], &["minijob volume release db.0"]);
-    stack.ok("volume release db-etcd");
-    stack.ok("volume release db");
+    stack.cluster.wait_output(&["why", "db-etcd"], &["minijob volume release db-etcd."]);
+    stack.ok("volume release db-etcd db");
     stack.wait_until_replicated();
     assert_eq!(stack.member("name", "db.0").1, 3);
 

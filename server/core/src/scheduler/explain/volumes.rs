@@ -66,12 +66,7 @@ pub(crate) fn advice(
     let key = &record.key;
     let first = match reason {
         FilterReason::Down => {
-            let remedy = match lost_replica(capacity.state, record, &request.group, bound_node) {
-                Some(slot) => {
-                    format!("replace this replica with an empty one: `minijob volume release {slot}`")
-                }
-                None => format!("restore a backup with `minijob volume restore {key} --from FILE`"),
-            };
+            let remedy = remedy_for_loss(capacity.state, record, &request.group, bound_node);
             return Some(format!("restart the agent on {name}; if the host will not return, {remedy}"));
         }
         FilterReason::Cordoned if capacity.state.nodes.is_draining(bound_node) => {
@@ -87,14 +82,25 @@ pub(crate) fn advice(
     Some(format!("{first}; or move it with its data: `minijob volume move {key} NODE`"))
 }
 
-/// Returns the name of the slot that is bound to `node`, if a primary on another node has the group's data.
-fn lost_replica(state: &State, record: &JobRecord, group: &str, node: NodeId) -> Option<JobKey> {
-    if !state.has_working_primary(record, group) {
-        return None;
+/// Returns the advice for the slot whose data is lost with `node`.
+fn remedy_for_loss(state: &State, record: &JobRecord, group: &str, node: NodeId) -> String {
+    let key = &record.key;
+    let restore = format!("restore a backup with `minijob volume restore {key} --from FILE`");
+    let lost = (0..record.count(group)).find(|index| record.bound_node(group, *index) == Some(node));
+    let Some(index) = lost else { return restore };
+
+    let slot = JobKey::new(&key.namespace, alloc_name(&key.name, group, index));
+    let replace = format!("replace this replica with an empty one: `minijob volume release {slot}`");
+    if state.has_working_primary(record, group) {
+        return replace;
     }
 
-    let index = (0..record.count(group)).find(|index| record.bound_node(group, *index) == Some(node))?;
-    Some(JobKey::new(&record.key.namespace, alloc_name(&record.key.name, group, index)))
+    // Without a `primary` check, only the user knows whether the copies are replicas or shards.
+    let has_healthy_peer = state.active_allocs(record, group).any(|alloc| alloc.is_passing());
+    if has_healthy_peer && record.roles(group).is_none() {
+        return format!("{restore}; if the copies replicate their data, {replace}");
+    }
+    restore
 }
 
 /// Returns the name of the bound node and the reason why the request does not fit there.
