@@ -409,6 +409,7 @@ impl Sim {
         let status = AllocStatus {
             ports: ports.unwrap_or_default(),
             data: record.spec.data.clone(),
+            replication_role: client_core::role::role_of(&record.spec.group, &record.tasks),
             ..AllocStatus::new(record.id, 0, record.state, tasks)
         };
         if alloc.reported.as_ref().is_none_or(|before| differs(before, &status)) {

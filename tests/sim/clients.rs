@@ -14,8 +14,8 @@ use support::rng::Rng;
 
 use crate::event::Event;
 use crate::log::Proposer;
-use crate::releases;
 use crate::sim::{FAULT_PERIOD, Sim, trace_line};
+use crate::{releases, roles};
 
 /// All client requests of a run.
 #[derive(Default)]
@@ -53,10 +53,16 @@ impl Sim {
         let deploys = rng.chance(500);
         for number in 0..count {
             let name = rng.pick(&names).clone();
-            let kind = match jobs.get_mut(&name).filter(|_| deploys && rng.chance(750)) {
+            let mut kind = match jobs.get_mut(&name).filter(|_| deploys && rng.chance(750)) {
                 Some(job) => deployment_operation(rng, job, machines),
                 None => random_operation(rng, &name, &mut jobs, machines),
             };
+            if let Operation::Job(Kind::PutJob { job, .. }) = &mut kind
+                && roles::SEEDS_WITH_ROLES.contains(&self.seed)
+            {
+                roles::add_checks(job);
+            }
+
             let id = RequestId(u128::from(self.seed) << 64 | u128::from(number + 1));
             self.clients.requests.push(Request { id, kind, acked: None });
             // Send the first requests early, so that faults hit running jobs.

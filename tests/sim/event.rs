@@ -68,6 +68,7 @@ pub enum Event {
     /// The user or the leader works on the volumes.
     UseVolumes,
     WatchHangs,
+    ElectPrimaries,
     /// A random fault is injected.
     Fault,
     /// Fault injection ends.

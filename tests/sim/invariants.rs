@@ -16,6 +16,7 @@ use crate::health_and_alerts::HealthAndAlerts;
 use crate::healthy_minimum::HealthyMinimum;
 use crate::leader_epochs::LeaderEpochs;
 use crate::monotonicity::Monotonicity;
+use crate::roles::PrimaryLast;
 use crate::rollout_coverage::RolloutCoverage;
 use crate::runs::RunChecks;
 use crate::sim::Violation;
@@ -39,6 +40,7 @@ pub struct Invariants {
     pub failed_versions: FailedVersions,
     pub stop_first: StopFirst,
     pub rollout_coverage: RolloutCoverage,
+    pub primary_last: PrimaryLast,
     pub runs: RunChecks,
     requests: BTreeSet<RequestId>,
     pub storage: tests::volumes::Storage,
@@ -71,6 +73,7 @@ impl Invariants {
         self.uniqueness.step(&step)?;
         self.epochs.step(&step)?;
         self.failed_versions.step(&step)?;
+        self.primary_last.step(&step)?;
         self.runs.step(&step)?;
         self.stop_first.step(&step);
         self.rollout_coverage.step(&step);

@@ -43,6 +43,7 @@ mod quiescence;
 mod recorded_logs;
 mod releases;
 mod replica;
+mod roles;
 mod rollout_coverage;
 mod rollout_inputs;
 mod run_clients;

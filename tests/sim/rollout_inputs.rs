@@ -66,7 +66,7 @@ impl Sim {
     }
 
     /// Returns the allocations of a machine whose agent is running and not frozen.
-    fn responsive_allocs(&self, machine: usize) -> Vec<(AgentId, AllocId)> {
+    pub fn responsive_allocs(&self, machine: usize) -> Vec<(AgentId, AllocId)> {
         let procs = self.machines[machine].agent.iter().filter(|proc| proc.frozen_until <= self.now);
         procs
             .flat_map(|proc| proc.allocs.keys().map(|id| (AgentId { machine, run: proc.run }, *id)))

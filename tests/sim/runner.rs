@@ -62,6 +62,14 @@ fn invariants_hold_with_hangs() {
 }
 
 #[test]
+fn invariants_hold_with_roles() {
+    if env_number("MJ_SIM_SEED").is_none() {
+        let checked = check_seeds(crate::roles::SEEDS_WITH_ROLES.start, SEEDS / 4);
+        assert!(checked.iter().any(|run| run.primary_last.checked > 0), "no primary was replaced");
+    }
+}
+
+#[test]
 fn invariants_hold_with_volumes() {
     if env_number("MJ_SIM_SEED").is_none() {
         let checked = check_seeds(FIRST_SEED_WITH_VOLUMES, SEEDS / 2);

@@ -140,6 +140,9 @@ impl Sim {
         if crate::hangs::SEEDS_WITH_HANGS.contains(&self.seed) {
             self.queue.at(4000, Event::WatchHangs);
         }
+        if crate::roles::SEEDS_WITH_ROLES.contains(&self.seed) {
+            self.queue.at(1000, Event::ElectPrimaries);
+        }
         if self.seed >= FIRST_SEED_WITH_VOLUMES {
             self.schedule_volumes();
         } else {
@@ -200,6 +203,7 @@ impl Sim {
             Event::FailChecks(machine) => self.fail_checks(machine),
             Event::Render { job, changed } => self.render(&job, changed),
             Event::SetClocks(error_ms) => self.set_clocks(error_ms),
+            Event::ElectPrimaries => self.elect_primaries(),
             Event::WatchHangs => self.watch_hangs(),
             Event::UseVolumes => self.use_volumes(),
             Event::Fault => self.fault(),

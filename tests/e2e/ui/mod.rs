@@ -3,6 +3,7 @@
 mod failover;
 mod inbox;
 mod operations;
+mod roles;
 mod security;
 
 use support::browser::Browser;
