@@ -86,3 +86,12 @@ jobs:
     files: *files
     docker: {ephemeral: true}
     services: [{checks: [{script: [python3, /recipe/database.py, monitor], interval: 30s, timeout: 25s}]}]
+
+  # Restores a temporary copy, checks it and counts its rows: minijob trigger db-rehearse --wait
+  - name: db-rehearse
+    parameters: {backup: {default: latest}}
+    image: *image
+    args: [python3, /recipe/database.py, rehearse]
+    env: *env
+    secrets: *secrets
+    files: *files

@@ -135,8 +135,8 @@ def elect():
 
 
 def check_restore():
-    # The last step of the restore needs etcd.
-    get(SCOPE_KEY)
+    # The last step of the restore needs etcd, which takes over a minute to start in a rebuilt cluster.
+    dcs.etcdctl("get", SCOPE_KEY, "--dial-timeout=2m", "--command-timeout=2m")
     database.check_restore()
 
 

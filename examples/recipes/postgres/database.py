@@ -293,6 +293,29 @@ def restore():
     set_passwords_and_stop(server, PGDATA)
 
 
+def rehearse():
+    """Restores into the container's own disk space and reads every table. Nothing is written to the bucket."""
+    size = max(backup["info"]["size"] for backup in read_restorable_stanza()["backup"])
+    if shutil.disk_usage(PGDATA.parent).free < 2 * size:
+        raise RuntimeError(f"a rehearsal needs {2 * size >> 20} MiB of free disk space; set `node` in its job")
+
+    run("pgbackrest", "restore", *plan_restore())
+    start_privately(PGDATA)
+
+    # The IDs below 16384 belong to PostgreSQL's own tables.
+    count_rows = r"""select format('select %L, count(*) from %s', oid::regclass, oid::regclass) from pg_class
+                     where relkind = 'r' and relpersistence = 'p' and oid >= 16384 order by 1 \gexec"""
+    for name in sql("select datname from pg_database where not datistemplate and datallowconn").splitlines():
+        os.environ["PGDATABASE"] = name
+        run("pg_amcheck", "--install-missing")
+        for line in sql(count_rows).splitlines():
+            table, _, rows = line.rpartition("|")
+            print(f"{name}: {table} has {rows} rows")
+
+    run("pg_ctl", "stop", "--mode=immediate")
+    shutil.rmtree(PGDATA)
+
+
 def main(*commands):
     by_name = {command.__name__.replace("_", "-"): command for command in commands}
     if len(sys.argv) < 2 or sys.argv[1] not in by_name:
@@ -305,4 +328,4 @@ def main(*commands):
 
 
 if __name__ == "__main__":
-    main(serve, back_up_forever, check_bucket, monitor, list_backups, check_restore, restore)
+    main(serve, back_up_forever, check_bucket, monitor, list_backups, check_restore, restore, rehearse)

@@ -37,6 +37,27 @@ fn restore_returns_all_members_to_a_point_in_time_and_can_be_undone() {
 }
 
 #[test]
+#[ignore = "three minutes: tests/run --long databases"]
+fn host_that_was_down_during_a_restore_follows_the_restored_data() {
+    let mut stack = Stack::start("postgres-ha");
+    stack.ok("stop --wait writer");
+    let (keys, time) = (stack.stored_keys(), stack.sql(CURRENT_TIME));
+    stack.sql("delete from writes");
+
+    let (_, host) = stack.member("name", "db.0");
+    stack.cut_power(&[host]);
+    stack.cluster.wait_for_nodes(3);
+    stack.primary_host();
+
+    stack.ok(&format!("{RESTORE_HA} {time} --var slot=1"));
+    assert_eq!(stack.stored_keys(), keys);
+
+    stack.boot(host);
+    stack.wait_until_replicated();
+    assert_eq!(stack.sql_on("db-0", "select count(*) from writes"), Ok(keys.len().to_string()));
+}
+
+#[test]
 #[ignore = "two minutes: tests/run --long databases"]
 fn bad_input_is_refused_before_a_member_stops() {
     let stack = Stack::start("postgres-ha");
