@@ -141,6 +141,8 @@ impl SystemdHost {
     pub fn reinstall(&mut self, name: &str) {
         self.netns.sh("nft flush ruleset; for link in $(ip -brief link | grep -vE '^(lo|eth0)' | grep -oE '^[^@ ]+'); do ip link del $link || true; done");
         name.clone_into(&mut self.name);
+        // The images of many old disks would fill the test's file system.
+        fs::remove_dir_all(self.dir.join("docker")).expect("nothing is mounted there");
         self.dir.push("next");
         make_disk(&self.dir, name);
         self.power_on();

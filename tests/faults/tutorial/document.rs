@@ -4,7 +4,7 @@ use faults::net::address;
 use support::paths::repository;
 
 /// Returns a file of the repository, with the addresses of the test's machines and of its S3 server.
-pub(super) fn localized(path: &str) -> String {
+fn localized(path: &str) -> String {
     let text = std::fs::read_to_string(repository().join(path)).expect("the file exists");
     let text = text.replace("https://s3.example.com", &format!("http://{}:9000", address(0)));
     let text = text.replace("https://hc.example.com", &format!("http://{}:8000", address(0)));
@@ -33,6 +33,6 @@ pub(super) fn ci_variables() -> String {
 #[test]
 fn tutorial_stays_short() {
     let lines = |language| blocks(language).iter().map(|(_, text)| text.lines().count()).sum::<usize>();
-    assert_eq!(lines("sh"), 17);
-    assert!((1..=70).contains(&lines("yaml")), "{} lines of job files", lines("yaml"));
+    assert_eq!(lines("sh"), 21);
+    assert!((1..=40).contains(&lines("yaml")), "{} lines of job files", lines("yaml"));
 }

@@ -17,11 +17,12 @@ finish() {
   tar -c . | docker import "${changes[@]/#/--change=}" - "$1"
 }
 
-begin /usr/bin/restic
-finish restic/restic:0.18.0 'ENTRYPOINT ["/usr/bin/restic"]'
+docker import --change='ENV PATH=/usr/lib/postgresql/17/bin:/usr/sbin:/usr/bin' --change='VOLUME /var/lib/postgresql/data' \
+  postgres-image.tar postgres:17-trixie
+rm postgres-image.tar
 
 pg=/usr/lib/postgresql/15
-begin $pg/bin/{postgres,initdb,pg_ctl,psql,pg_dump,pg_isready} $pg/lib/{plpgsql,dict_snowball}.so /usr/share/postgresql/15
+begin $pg/bin/{postgres,initdb,pg_ctl,pg_isready} $pg/lib/{plpgsql,dict_snowball}.so /usr/share/postgresql/15
 mkdir -p usr/share/zoneinfo
 install -d -o 999 var/lib/postgresql/data var/run/postgresql
 # Like the official entrypoint, it starts as root, and creates a database with a password in an empty volume.
@@ -32,7 +33,6 @@ if [ ! -e "$PGDATA/base" ]; then
   echo "$POSTGRES_PASSWORD" >/tmp/password
   initdb --no-sync --pwfile /tmp/password
   echo host all all all scram-sha-256 >>"$PGDATA/pg_hba.conf"
-  echo "create database $POSTGRES_DB" | postgres --single postgres
 fi
 exec postgres -i
 END

@@ -40,7 +40,9 @@ fn follow_tutorial(world: &World) {
         for (machine, line) in machines.flat_map(|machine| commands.lines().map(move |line| (machine, line)))
         {
             let output = world.type_on(machine, line);
-            if line.contains("token create") {
+            if line.contains("minijob init") {
+                world.configure_recipe();
+            } else if line.contains("token create") {
                 save("token", output.lines().find(|line| line.starts_with("mjt_")).expect("a token"));
             } else if line.ends_with("ca.pem") {
                 save("ca.pem", &output);
@@ -102,7 +104,7 @@ fn deploy_with_curl(world: &World) {
     fs::write(world.outside.file("request.json"), request.to_string()).expect("writable");
 
     let submitted = curl("jobs", "--json @request.json");
-    let shop = &submitted["items"][1];
+    let shop = &submitted["items"][0];
     assert_eq!(shop["changed"], true, "{submitted}");
 
     let outcome =

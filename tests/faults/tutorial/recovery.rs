@@ -23,57 +23,73 @@ fn add_order(world: &World, count: usize) {
     expect_orders(world, PROD, count);
 }
 
-fn back_up(world: &World) {
-    world.type_on(0, "sudo minijob trigger prod/backup --wait");
+fn sql(world: &World, query: &str) -> String {
+    let line = format!("sudo minijob exec prod/db-monitor -- psql -h db -Atc \"{query}\"");
+    world.type_on(0, &line).trim().to_owned()
 }
 
-/// Begins with one order, and ends with two. The newest backup has both.
-pub(super) fn restore_data(world: &mut World) {
-    back_up(world);
-    add_order(world, 2);
-    back_up(world);
-    add_order(world, 3);
+/// Saves the minute that the last transactions can wait for the archive.
+fn archive_now(world: &World) {
+    sql(world, "select pg_switch_wal()");
+    wait_for("t", || {
+        sql(world, "select count(*) = 0 from pg_ls_archive_statusdir() where name like '%.ready'")
+    });
+}
 
-    // The earlier backup of the same day must still exist.
-    for (backup, orders) in [(-2, 1), (-1, 2)] {
-        world.backup = backup;
+fn wait_for_doctor(world: &World) {
+    wait_for("is fine", || world.type_on(2, "sleep 3; sudo minijob doctor && echo is fine || true"));
+}
+
+/// Begins with one order, and ends with two.
+pub(super) fn restore_data(world: &mut World) {
+    let times = [1, 2].map(|orders| {
+        let time = sql(world, "select replace(now()::text, ' ', 'T')");
+        add_order(world, orders + 1);
+        (time, orders)
+    });
+
+    // The second time lies in the period that the first restore has undone.
+    for (time, orders) in times {
+        world.backup = time;
         follow(world, 0, "Restore");
         expect_orders(world, PROD, orders);
+
+        archive_now(world);
         follow(world, 0, "Rehearse");
-        expect_orders(world, STAGING, orders);
+        let report = world.type_on(0, "sudo minijob logs prod/db-rehearse");
+        assert!(report.contains(&format!("orders has {orders} rows")), "{report}");
     }
 }
 
-/// Loses the host of the database. Its first successor has the same name, and the second one has another.
+/// Loses a host of the database. Its first successor has the same name, and the second one has another.
 pub(super) fn replace_hosts(world: &mut World) {
+    world.type_on(0, "sudo minijob volume move staging/db s1 --yes");
+
     for (name, orders) in [("s3", 3), ("s4", 4)] {
-        world.type_on(
-            0,
-            "sudo minijob volume move staging/db s1 --yes && sudo minijob volume move prod/db s3 --yes",
-        );
         add_order(world, orders);
-        back_up(world);
 
         world.machines[2].cut_power();
         wait_for("node s3 is lost", || world.webhook.logs());
         wait_for("failed   quorum", || world.type_on(0, "sudo minijob doctor || true"));
+        wait_for(&format!("{orders} orders"), || world.request(0, "GET", PROD));
 
         world.reinstall(2, name);
         follow(world, 2, "On each new host");
         if name != "s3" {
             follow(world, 2, "If the name differs");
         }
-        follow(world, 2, "Restore");
+        follow(world, 2, "Replace the replicas");
 
         expect_orders(world, PROD, orders);
-        wait_for("is fine", || world.type_on(2, "sudo minijob doctor && echo is fine || true"));
+        wait_for("2", || sql(world, "select count(*) from pg_stat_replication where sync_state = 'quorum'"));
+        wait_for_doctor(world);
     }
 }
 
 pub(super) fn rebuild_cluster(world: &mut World) {
     for (tag, orders) in [("1", 5), ("2", 6)] {
         add_order(world, orders);
-        back_up(world);
+        archive_now(world);
         // The leader uploads a change within 15 seconds.
         std::thread::sleep(std::time::Duration::from_secs(20));
 
@@ -86,6 +102,7 @@ pub(super) fn rebuild_cluster(world: &mut World) {
 
         expect_orders(world, PROD, orders);
         expect_orders(world, STAGING, 0);
+        wait_for_doctor(world);
         assert_eq!(run_pipeline(world, tag).code, 0, "the token and the CA of the pipeline still work");
     }
 }

@@ -1,8 +1,7 @@
-"""Runs the file `command` in a terminal, and answers its questions. The argument selects one of the listed backups."""
+"""Runs the file `command` in a terminal, and answers its questions. The argument is the backup to restore."""
 
 import os
 import pty
-import re
 import sys
 import time
 
@@ -10,7 +9,7 @@ ANSWERS = {
     "the input is not shown": lambda: "minioadmin",
     "[y/N]": lambda: "y",
     "type `restore`": lambda: "restore",
-    "Backup to restore": lambda: re.findall(r"\b([0-9a-f]{8})  \d{4}-", screen)[int(sys.argv[1])],
+    "Backup to restore": lambda: sys.argv[1],
 }
 screen = ""
 

@@ -13,6 +13,8 @@ use support::daemon::Daemon;
 use support::paths::{peer, repository};
 use support::release::Release;
 
+use crate::databases::bucket;
+
 /// The commands that ask questions. `terminal.py` answers each password with MinIO's default access key.
 const INTERACTIVE: [&str; 4] = ["secret set", "operator snapshot", "volume restore", "node replace"];
 
@@ -37,8 +39,9 @@ pub(super) struct World {
     pub(super) outside: Cluster,
     /// The cluster key in the password manager.
     pub(super) key: String,
-    /// The backup that the user chooses, where -1 is the newest.
-    pub(super) backup: i32,
+    /// The backup that the user chooses.
+    pub(super) backup: String,
+    _bucket: Daemon,
     release: Release,
 }
 
@@ -60,16 +63,30 @@ impl World {
         let webhook = Daemon::spawn(admin.enter(Command::new("python3").args(["-c", RECEIVER])));
         let boot = |number| SystemdHost::boot(&outside.net, number, &format!("s{}", number + 1));
         let machines = (0..3).map(boot).inspect(|machine| prepare(machine, &outside, &release)).collect();
-        Self { machines, webhook, outside, key: String::new(), backup: -1, release }
+        let _bucket = bucket::start(&outside);
+        Self { machines, webhook, outside, key: String::new(), backup: String::new(), _bucket, release }
     }
 
-    /// Replaces a machine with an empty one at the same address, and copies the cluster key to it.
+    /// Replaces a machine with an empty one at the same address, and copies the cluster key and the recipe to it.
     pub(super) fn reinstall(&mut self, number: usize, name: &str) {
         let machine = &mut self.machines[number];
         machine.reinstall(name);
         prepare(machine, &self.outside, &self.release);
         fs::write(machine.path("/home/ops/cluster.key"), &self.key).expect("writable");
         machine.run_ok("chown ops ~ops/cluster.key; chmod 600 ~ops/cluster.key");
+
+        let home = machine.path("/home/ops");
+        assert_eq!(self.run_outside(&format!("cp -r postgres-ha {}", home.display())).code, 0);
+    }
+
+    /// Sets the bucket in the recipe on the first machine, and keeps a copy outside the cluster.
+    pub(super) fn configure_recipe(&self) {
+        let recipe = self.machines[0].path("/home/ops/postgres-ha");
+        let file = recipe.join("pgbackrest.conf");
+        let text = fs::read_to_string(&file).expect("readable");
+        fs::write(file, text.replace("s3.example.com", &bucket::endpoint())).expect("writable");
+
+        assert_eq!(self.run_outside(&format!("cp -r {} .", recipe.display())).code, 0);
     }
 
     /// Types a command as `ops`, and returns its output. A command that asks questions gets a terminal.
@@ -109,7 +126,8 @@ impl World {
 fn prepare(machine: &SystemdHost, outside: &Cluster, release: &Release) {
     let own = ["id_ed25519", "id_ed25519.pub", "pebble.crt"].map(|name| outside.net.dir().join(name));
     let sources =
-        ["examples/tutorial/shop.py", "tests/faults/tutorial/images.sh"].map(|it| repository().join(it));
+        ["examples/tutorial/shop.py", "tests/faults/tutorial/images.sh", "target/peers/postgres-image.tar"]
+            .map(|it| repository().join(it));
     for file in own.iter().chain(&sources).chain([&release.file(".deb")]) {
         fs::copy(file, machine.path("/root").join(file.file_name().expect("a name"))).expect("writable");
     }
@@ -133,7 +151,5 @@ fn prepare(machine: &SystemdHost, outside: &Cluster, release: &Release) {
         gateway = address(0)
     ));
 
-    let restore = super::document::localized("examples/backup/postgres-restore.yml");
-    fs::write(machine.path("/home/ops/restore.yml"), restore).expect("writable");
     fs::write(machine.path("/home/ops/terminal.py"), include_str!("terminal.py")).expect("writable");
 }

@@ -6,15 +6,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use faults::cluster::Cluster;
-use faults::net::{address, run};
+use faults::net::run;
 use faults::services::jobs::Driver;
 use faults::services::{Caller, POSTGRES_BIN};
 use serde_json::Value;
 use support::cluster::live;
 use support::command::{CommandOutput, run_with_stdin};
 use support::daemon::Daemon;
-use support::paths::{peer, repository};
+use support::paths::repository;
 use support::wait::until;
+
+use crate::databases::bucket;
 
 pub const MEMBER_HOSTS: [usize; 3] = [0, 1, 2];
 pub const PASSWORD: &str = "secrets: [{name: db-password, env: PGPASSWORD}]";
@@ -51,8 +53,8 @@ impl Stack {
         cluster.start_docker(docker_hosts);
         cluster.bootstrap();
 
-        let mut stack = Self { recipe, minio: None, client: cluster.caller(3), cluster };
-        stack.start_minio();
+        let minio = Some(bucket::start(&cluster));
+        let mut stack = Self { recipe, minio, client: cluster.caller(3), cluster };
 
         let steps = stack.init(recipe, docker_hosts);
         let generate =
@@ -74,8 +76,7 @@ impl Stack {
         self.recipe = recipe;
         let output = self.ok(&format!("init {recipe}"));
 
-        let endpoint = format!("{}\nrepo1-storage-verify-tls=n", address(0));
-        self.edit("pgbackrest.conf", "s3.example.com", &endpoint);
+        self.edit("pgbackrest.conf", "s3.example.com", &bucket::endpoint());
         docker_hosts.iter().for_each(|host| self.import_image(*host));
         output
     }
@@ -95,24 +96,6 @@ impl Stack {
 
         let (archive, name) = (archive.display().to_string(), format!("localhost/{}:17", self.recipe));
         self.docker(host, &[&["import"], &IMAGE_SETTINGS[..], &[&archive, &name]].concat());
-    }
-
-    fn start_minio(&mut self) {
-        let (admin, dir) = (self.cluster.net.admin_netns(), self.cluster.net.dir());
-        admin.sh(&format!(
-            "cd {}; mkdir -p s3/backups certs
-             openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -keyout certs/private.key -out certs/public.crt",
-            dir.display()
-        ));
-
-        let mut minio = Command::new(peer("minio"));
-        minio.args(["server", "--address=:443", "--certs-dir"]).args([dir.join("certs"), dir.join("s3")]);
-        minio.env("HOME", dir).envs([
-            ("MINIO_UPDATE", "off"),
-            ("MINIO_BROWSER", "off"),
-            ("MINIO_CI_CD", "1"),
-        ]);
-        self.minio = Some(Daemon::spawn(admin.enter(&minio)));
     }
 
     /// Replaces text in a file that `init` has written.
