@@ -6,6 +6,7 @@ from before the restore cannot win an election. etcd stores the current scope, a
 
 import json
 import os
+import shutil
 import sys
 import time
 from pathlib import Path
@@ -103,7 +104,17 @@ def configure(scope):
     return path
 
 
+def discard_interrupted_copy():
+    # pg_basebackup writes the label first and the control file last. Patroni would wait for an operator.
+    label = PGDATA / "backup_label"
+    if label.exists() and not (PGDATA / "global/pg_control").exists():
+        log("the copy of the primary's data was interrupted, and begins again")
+        shutil.rmtree(PGDATA)
+
+
 def serve():
+    discard_interrupted_copy()
+
     config = None
     while not config:
         try:

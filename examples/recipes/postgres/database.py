@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -18,9 +19,14 @@ MAX_BACKUP_AGE = timedelta(hours=30)
 MAX_ARCHIVE_DELAY = timedelta(seconds=60)
 
 PGDATA = Path(os.environ["PGDATA"])
+CHOSEN_BACKUP = os.environ.get("MINIJOB_PARAM_BACKUP", "latest")
 
 # Status codes of `pgbackrest info`. A stanza is the part of the bucket that belongs to one database.
 STANZA_OK, STANZA_MISSING, STANZA_WITHOUT_BACKUP, STANZA_INCOMPLETE = 0, 1, 2, 3
+
+# pgBackRest exits with 1 for a missing file. PostgreSQL takes every code below 126 for the end of the WAL.
+RESTORE_COMMAND = 'pgbackrest archive-get %f "%p"; code=$?; [ $code -le 1 ] || code=126; exit $code'
+WAL_SEGMENT_BYTES = 16 << 20
 
 
 def log(message):
@@ -73,13 +79,14 @@ def start_privately(directory):
     """Starts a server that no client can reach. Its WAL stays on disk until the real server archives it."""
     options = "-c listen_addresses= -c archive_mode=on -c archive_command= -c synchronous_standby_names="
     # With a hot standby, the recovery would pause at a raised limit such as max_connections.
-    server = subprocess.Popen(["postgres", "-D", directory, "-c", "hot_standby=off", *options.split()])
+    recovery = ["-c", "hot_standby=off", "-c", f"restore_command={RESTORE_COMMAND}"]
+    server = subprocess.Popen(["postgres", "-D", directory, *recovery, *options.split()])
 
     while server.poll() is None:
         time.sleep(1)
         if subprocess.run(["pg_isready", "--quiet"]).returncode == 0:
             return server
-    raise RuntimeError("PostgreSQL did not start; if the WAL ends before your time, use `--backup latest`")
+    raise RuntimeError("PostgreSQL did not start; if its log says that the WAL ends too early, choose `latest`")
 
 
 def set_passwords_and_stop(server, directory):
@@ -140,7 +147,7 @@ def back_up_if_due():
 
     kind = due_backup(backups, timeline_of(sql("select pg_walfile_name(pg_current_wal_lsn())")))
     if kind:
-        run("pgbackrest", "backup", f"--type={kind}", "--archive-timeout=120")
+        run("pgbackrest", "backup", f"--type={kind}", "--archive-timeout=900")
         log(f"finished a {kind} backup")
 
 
@@ -188,6 +195,8 @@ def monitor():
         raise RuntimeError("the bucket has no base backup yet; see `minijob logs db`")
     if now() - end_of(backups[-1]) > MAX_BACKUP_AGE:
         raise RuntimeError(f"the last base backup is from {end_of(backups[-1])}; see `minijob logs db`")
+    if backups[-1].get("error"):
+        raise RuntimeError(f"the database has corrupt pages; see `pgbackrest info --set={backups[-1]['label']}`")
 
 
 def read_restorable_stanza():
@@ -206,8 +215,8 @@ def list_backups():
 
 def chosen_time():
     """Returns the time in `--backup`, or None for the end of the archive."""
-    text = os.environ["MINIJOB_PARAM_BACKUP"]
-    if text == "latest":
+    text = CHOSEN_BACKUP
+    if text in ("latest", "before-gap"):
         return None
 
     try:
@@ -222,7 +231,16 @@ def chosen_time():
 
 
 def wal_position(text):
-    return [int(half, 16) for half in text.split("/")]
+    high, low = text.split("/")
+    return int(high, 16) << 32 | int(low, 16)
+
+
+def segment_of(wal_file):
+    return (int(wal_file[8:16], 16) << 32) // WAL_SEGMENT_BYTES + int(wal_file[16:24], 16)
+
+
+def archive_path(stanza):
+    return f"archive/{stanza['name']}/{stanza['archive'][-1]['id']}"
 
 
 def find_timeline(stanza, target):
@@ -230,7 +248,7 @@ def find_timeline(stanza, target):
 
     Every failover and restore begins a timeline. The newest one lacks the periods that restores have undone.
     """
-    archive = f"archive/{stanza['name']}/{stanza['archive'][-1]['id']}"
+    archive = archive_path(stanza)
     files = json.loads(run("pgbackrest", "repo-ls", archive, "--output=json", r"--filter=\.history$"))
 
     timeline, forks = timeline_of(stanza["backup"][0]["archive"]["stop"]), {}
@@ -244,6 +262,33 @@ def find_timeline(stanza, target):
         timeline = timeline_of(name)
         forks = {int(parent): wal_position(position) for parent, position, _ in entries}
     return timeline, forks
+
+
+def find_gap(stanza, backup, timeline, forks):
+    """Returns the time at which the WAL before the first gap after a backup was archived, or None.
+
+    A primary leaves a gap if it fails while its archiving is behind. A recovery would silently end there.
+    """
+    listing = run("pgbackrest", "repo-ls", archive_path(stanza), "--recurse", "--output=json")
+
+    archived_at = {}
+    for path, file in json.loads(listing).items():
+        name = Path(path).name
+        if not re.match("[0-9A-F]{24}-", name):
+            continue
+
+        # The segment in which a timeline forks belongs to the new timeline.
+        own, segment = timeline_of(name), segment_of(name)
+        if own == timeline or segment < forks.get(own, 0) // WAL_SEGMENT_BYTES:
+            archived_at[segment] = file["time"]
+
+    last = segment_of(backup["archive"]["stop"])
+    while last + 1 in archived_at:
+        last += 1
+
+    if last >= max(archived_at, default=0):
+        return None
+    return datetime.fromtimestamp(archived_at.get(last, backup["timestamp"]["stop"]), timezone.utc)
 
 
 def plan_restore():
@@ -262,6 +307,13 @@ def plan_restore():
             break
     else:
         raise RuntimeError("no base backup leads to that time; choose the time of a listed backup")
+
+    gap = find_gap(stanza, backup, timeline, forks)
+    if gap:
+        problem = f"the WAL has a gap from {gap}, or from an earlier time if archiving was behind"
+        if CHOSEN_BACKUP == "latest" or (target and target > gap):
+            raise RuntimeError(f"{problem}; choose another time, or `--backup before-gap`")
+        print(f"Warning: {problem}.")
 
     print(f"The restore replays the WAL from {end_of(backup)} to {target or 'its end'}.", flush=True)
     options = [f"--set={backup['label']}", f"--target-timeline={'current' if own == timeline else timeline}"]

@@ -58,11 +58,13 @@ jobs:
     secrets: *secrets
     files: *files
     docker: {ephemeral: true}
+    # The first backup in a new bucket can outlast the deployment. A rollback would watch the old bucket.
+    update: {auto_revert: false}
     services: [{checks: [{script: [python3, /recipe/database.py, monitor], interval: 30s, timeout: 25s}]}]
 
   # Restores a temporary copy, checks it and counts its rows: minijob trigger db-rehearse --wait
   - name: db-rehearse
-    parameters: {backup: {default: latest}}
+    parameters: {}
     image: *image
     args: [python3, /recipe/database.py, rehearse]
     env: *env

@@ -138,3 +138,31 @@ fn single_server_loses_about_a_minute_with_its_host() {
     eprintln!("lost the writes of {lost_seconds:.0} s");
     assert!(lost_seconds < 70.0);
 }
+
+#[test]
+#[ignore = "one minute: tests/run --long databases"]
+fn unreadable_or_missing_wal_does_not_pass_for_the_end_of_the_archive() {
+    let stack = Stack::prepare("postgres", &[0]);
+    stack.ok("run postgres/db.yml");
+    stack.sql("create table writes (key text)");
+    let [_, second, third] = ["a", "b", "c"].map(|key| {
+        stack.sql(&format!("insert into writes values ('{key}')"));
+        stack.sql("select pg_walfile_name(pg_switch_wal())")
+    });
+
+    let list = ["exec", "db", "--", "pgbackrest", "repo-ls", "--recurse"];
+    let files = stack.cluster.wait_output(&list, &[&third]);
+    let file = files.lines().find(|path| path.contains(&second)).expect("the file is archived");
+    stack.ok("trigger db-rehearse --wait");
+    assert!(stack.ok("logs db-rehearse").contains("postgres: writes has 3 rows"));
+
+    let damage = format!("echo damaged | pgbackrest repo-put --raw {file}");
+    stack.cluster.run_ok(&["exec", "db", "--", "sh", "-c", &damage]);
+    stack.refused("trigger db-rehearse --wait", "PostgreSQL did not start");
+
+    let restore = "volume restore db --from postgres/restore.yml --yes --backup";
+    stack.ok(&format!("exec db -- pgbackrest repo-rm {file}"));
+    stack.refused(&format!("{restore} latest"), "the WAL has a gap");
+    stack.ok(&format!("{restore} before-gap"));
+    assert_eq!(stack.sql("table writes"), "a");
+}

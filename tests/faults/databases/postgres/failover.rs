@@ -158,3 +158,18 @@ fn update_and_reboots_with_drains_interrupt_writes_briefly_and_notify_nobody() {
     assert_eq!(stack.notifications(), [""; 0]);
     assert!(steps.iter().all(|pauses| pauses.len() <= 1 && pauses.iter().sum::<f64>() <= SWITCHOVER_LIMIT));
 }
+
+#[test]
+#[ignore = "two minutes: tests/run --long databases"]
+fn replica_repeats_an_interrupted_copy() {
+    let mut stack = Stack::start("postgres-ha");
+    let (replica, host) = stack.member("replication_role", "replica");
+
+    // A copy of this small database is too short to interrupt, so the test creates its traces.
+    let traces = "cd $PGDATA; touch backup_label; rm global/pg_control";
+    stack.cluster.run_ok(&["exec", &replica, "--", "sh", "-c", traces]);
+    stack.cut_power_until_failover(host);
+
+    stack.wait_until_replicated();
+    stack.assert_nothing_lost();
+}
