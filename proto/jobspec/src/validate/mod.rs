@@ -198,6 +198,7 @@ fn check_job(report: &mut Report, job: &Job, parses: bool) {
         for (name, group) in &job.groups {
             report.key_name(groups.key(name), name, "group");
             group::check(report, groups.key(name), group, job.colocate);
+            primary::check_host_names(report, groups.key(name), name, group);
             if parses {
                 placement::check(report, groups.key(name), &group.placement, &mut valid_expressions);
             }

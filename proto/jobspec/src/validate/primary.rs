@@ -33,6 +33,23 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
     }
 }
 
+/// Docker resolves a host name itself, so clients beside a replica would reach it under the name of the primary.
+pub(super) fn check_host_names(report: &mut Report, at: Path<'_>, name: &str, group: &Group) {
+    if group.primary.is_none() {
+        return;
+    }
+
+    let tasks = at.key("tasks");
+    for (task, spec) in &group.tasks {
+        let hostname = spec.container().and_then(|container| container.hostname.as_deref());
+        if hostname.is_some_and(|hostname| hostname.eq_ignore_ascii_case(name)) {
+            let message = format!("the host name `{name}` would hide the name of the primary");
+            let hint = format!("remove it, or write `hostname: \"{name}-${{alloc.index}}\"`");
+            report.add(tasks.key(task).key("docker").key("hostname"), message).hint(hint);
+        }
+    }
+}
+
 fn check_target(report: &mut Report, at: Path<'_>, check: &RoleCheck, group: &Group) {
     let task = group.tasks.get(&check.task);
     if !task.is_some_and(|task| task.lifecycle == Lifecycle::Main || task.lifecycle.is_sidecar()) {
