@@ -13,6 +13,8 @@ const RESERVE_DIVISOR: usize = 8;
 #[derive(Debug)]
 pub struct Ledger {
     capacity: usize,
+    /// An owner that is alone gets the capacity divided by this number.
+    pub shares: usize,
     used: usize,
     /// Contains only the owners that hold units.
     held: BTreeMap<Owner, usize>,
@@ -20,7 +22,7 @@ pub struct Ledger {
 
 impl Ledger {
     pub const fn new(capacity: usize) -> Self {
-        Self { capacity, used: 0, held: BTreeMap::new() }
+        Self { capacity, shares: 2, used: 0, held: BTreeMap::new() }
     }
 
     pub const fn capacity(&self) -> usize {
@@ -42,8 +44,9 @@ impl Ledger {
         let Some(free) = (self.capacity + reserve).checked_sub(self.used.saturating_add(units)) else {
             return false;
         };
-        let is_within = |held: usize, factor: usize| held == 0 || held + units <= factor * free;
-        is_within(self.held_by(owner), 1) && is_within(self.held_by_namespace(owner), NAMESPACE_FACTOR)
+        let is_within = |held: usize, limit: usize| held == 0 || held + units <= limit;
+        is_within(self.held_by(owner), free / (self.shares - 1))
+            && is_within(self.held_by_namespace(owner), free * NAMESPACE_FACTOR)
     }
 
     fn held_by_namespace(&self, owner: &Owner) -> usize {
@@ -88,6 +91,13 @@ mod tests {
         let mut ledger = Ledger::new(64);
         let shares = ["a", "b", "c"].map(|name| fill(&mut ledger, &Owner::Token(name.into())));
         assert_eq!(shares, [32, 16, 8]);
+    }
+
+    #[test]
+    fn more_shares_leave_more_for_the_next_owner() {
+        let mut ledger = Ledger { shares: 4, ..Ledger::new(64) };
+        let shares = ["a", "b", "c"].map(|name| fill(&mut ledger, &Owner::Token(name.into())));
+        assert_eq!(shares, [16, 12, 9]);
     }
 
     #[test]

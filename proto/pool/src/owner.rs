@@ -16,6 +16,8 @@ pub enum Owner {
     Admin(String),
     /// An agent, by name.
     Node(String),
+    /// A route of the ingress, by its host and path.
+    Route(String),
     /// A client that has not authenticated.
     Address(IpAddr),
 }
@@ -41,6 +43,7 @@ impl fmt::Display for Owner {
             Self::Job(job) => write!(f, "job `{job}`"),
             Self::Token(name) | Self::Admin(name) => write!(f, "token `{name}`"),
             Self::Node(name) => write!(f, "node `{name}`"),
+            Self::Route(name) => write!(f, "route {name}"),
             Self::Address(address) => write!(f, "address {address}"),
         }
     }

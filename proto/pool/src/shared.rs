@@ -87,6 +87,14 @@ impl Pool {
         Self { name, state: Arc::new(Mutex::new(state)) }
     }
 
+    /// Gives an owner at most one of `shares` equal parts, instead of one of two. Use it if the same work also counts
+    /// against a larger owner in another pool, as a client's request counts against a job. Values below 2 count as 2.
+    #[must_use]
+    pub fn with_shares(self, shares: usize) -> Self {
+        self.lock().ledger.shares = shares.max(2);
+        self
+    }
+
     #[must_use]
     pub const fn name(&self) -> &'static str {
         self.name

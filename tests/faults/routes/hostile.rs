@@ -2,8 +2,10 @@
 
 use std::io::Read as _;
 use std::net::TcpStream;
+use std::time::Instant;
 
 use faults::cluster::Cluster;
+use faults::services::jobs::Driver;
 use support::process::raise_open_file_limit;
 
 use super::{read_until, send, start_pair};
@@ -13,7 +15,7 @@ const HOST: &str = "Host: shop.example.com\r\n";
 fn start() -> Cluster {
     let cluster = start_pair(|_| {});
     let routes = "{host: shop.example.com, tls: none}, {host: shop.example.com, path: /admin, allow_ips: [192.0.2.1], tls: none}";
-    let other = cluster.web_job("other", "{host: other.example.com, tls: none}", "");
+    let other = cluster.web_job("other", "{host: other.example.com, tls: none}", "node: n1");
     cluster.deploy(&[cluster.web_job("shop", routes, "node: n0"), other]);
     cluster
 }
@@ -46,19 +48,46 @@ fn malformed_requests_get_past_no_rule() {
     assert!(!log.contains("/admin"), "{log}");
 }
 
-/// Returns an HTTP/2 connection preface, and requests that are each reset at once (CVE-2023-44487).
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()
+}
+
+/// Returns the start of an HTTP/2 connection with requests that are each reset at once (CVE-2023-44487).
 fn rapid_resets() -> Vec<u8> {
-    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-        [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()
-    };
     let get = b"\x82\x86\x84\x01\x10shop.example.com";
     let streams =
         (1..20_000).step_by(2).flat_map(|id| [frame(1, 5, id, get), frame(3, 0, id, &[0, 0, 0, 8])]);
-    [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(), frame(4, 0, 0, &[])]
-        .into_iter()
-        .chain(streams)
-        .flatten()
-        .collect()
+    [PREFACE.to_vec(), frame(4, 0, 0, &[])].into_iter().chain(streams).flatten().collect()
+}
+
+/// Returns the start of an HTTP/2 connection with a window of 0, and 128 requests for an endless response.
+fn stalled_streams() -> Vec<u8> {
+    let get = b"\x82\x86\x04\x07/events\x01\x11other.example.com";
+    let streams = (1..256).step_by(2).map(|id| frame(1, 5, id, get));
+    [PREFACE.to_vec(), frame(4, 0, 0, &[0, 4, 0, 0, 0, 0])].into_iter().chain(streams).flatten().collect()
+}
+
+/// Returns the body of a page, as a client with the address of `n1` gets it.
+fn visit_from_elsewhere(cluster: &Cluster, host: &str) -> String {
+    let ingress = cluster.hosts[0].address();
+    cluster.hosts[1].netns.sh(&format!("curl -sS --noproxy '*' -m 60 -H 'Host: {host}' http://{ingress}/"))
+}
+
+#[test]
+fn client_with_stalled_streams_leaves_room_for_other_visitors_and_for_service_names() {
+    let cluster = start();
+    let caller = cluster.caller(0);
+    cluster.deploy(&[caller.job("client", Driver::Process, "")]);
+    let port = cluster.status("other").expect("the status")["allocs"][0]["ports"]["http"].clone();
+
+    let _stalled: Vec<TcpStream> = (0..20).map(|_| send(&cluster, stalled_streams())).collect();
+    cluster.wait_output(&["node", "status", "n0"], &["ingress requests by client"]);
+
+    assert_eq!(visit_from_elsewhere(&cluster, "other.example.com"), "0");
+    assert_eq!(visit_from_elsewhere(&cluster, "shop.example.com"), "0");
+    assert_eq!(caller.run(&format!("curl -sS -m 60 -w '\\n' http://other:{port}/")).as_deref(), Ok("0"));
 }
 
 #[test]
@@ -76,7 +105,9 @@ fn floods_of_slow_clients_and_resets_starve_no_route() {
     let slow: Vec<TcpStream> = (0..10_000).map(|number| send(&cluster, start_of(number))).collect();
     for _ in 0..20 {
         let _resets = send(&cluster, rapid_resets());
-        assert_eq!(cluster.curl(0, &["-m", "10", "http://other.example.com/"]), Ok("0".to_owned()));
+        let started = Instant::now();
+        assert_eq!(visit_from_elsewhere(&cluster, "other.example.com"), "0");
+        assert!(started.elapsed().as_secs() < 10);
     }
     let memory = support::process::anonymous_memory(pids[0]).expect("the process runs");
     assert!(memory < 300 << 20, "{memory} bytes");

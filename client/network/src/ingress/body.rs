@@ -17,6 +17,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use super::backends::Lease;
 use super::connection::Peer;
 use super::routes::ActiveRoute;
+use super::stall;
 
 /// An upload may take any time, but must not pause for longer than this.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,10 +67,22 @@ pub(super) enum Reply {
 /// The resources that a request holds until its response has ended.
 pub(super) struct Exchange {
     pub(super) _lease: Lease,
-    pub(super) _permits: [Permit; 2],
+    pub(super) permits: Arc<[Permit; 3]>,
     pub(super) _peer: Arc<Peer>,
     /// The route and the copy that send the response. `None` for the web UI.
     pub(super) source: Option<(ActiveRoute, AllocId)>,
+}
+
+/// A part of a response. HTTP/2 can buffer it after the exchange has ended, and it must count against its client.
+struct Chunk {
+    bytes: Bytes,
+    _permits: Arc<[Permit; 3]>,
+}
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl Upload {
@@ -153,7 +166,14 @@ impl Body for Reply {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         match self.get_mut() {
             Self::Own(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
-            Self::Forwarded { body, .. } => Pin::new(body).poll_frame(context).map_err(io::Error::other),
+            Self::Forwarded { body, exchange } => {
+                let frame = Pin::new(body).poll_frame(context);
+                // hyper asks for the next frame only when the client has room for this one.
+                stall::set_waiting_for_client(frame.is_ready());
+
+                let counted = |bytes| Bytes::from_owner(Chunk { bytes, _permits: exchange.permits.clone() });
+                frame.map_ok(|frame| frame.map_data(counted)).map_err(io::Error::other)
+            }
         }
     }
 

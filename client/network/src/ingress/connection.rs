@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use client_core::ingress::client::limit_key;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto::Builder;
 use pki::tls::TlsAcceptor;
 use rustix::net::sockopt;
@@ -19,6 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::Ingress;
+use super::stall::{STALL_TIMEOUT, StreamExecutor};
 use crate::proxy::ACCEPT_BACKOFF;
 use crate::proxy::limits::Throttle;
 use crate::tunnel::within;
@@ -30,8 +31,6 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const IDLE_PERIOD: Duration = Duration::from_secs(90);
 /// The time for the last bytes of an idle connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A client that neither reads nor answers keepalives for this long loses its connection.
-const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// The limit on the header of a request, and on the buffer of an HTTP/1.1 connection or an HTTP/2 stream.
 pub(super) const BUFFER_BYTES: usize = 64 << 10;
@@ -124,7 +123,7 @@ impl Ingress {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         peer: Arc<Peer>,
     ) {
-        let mut builder = Builder::new(TokioExecutor::new());
+        let mut builder = Builder::new(StreamExecutor);
         builder.http1().max_buf_size(BUFFER_BYTES);
         builder
             .http2()

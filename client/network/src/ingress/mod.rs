@@ -12,6 +12,7 @@ mod outcome;
 mod probes;
 mod request;
 mod routes;
+mod stall;
 #[cfg(test)]
 mod tests;
 
@@ -39,6 +40,10 @@ use crate::tables::Tables;
 
 /// The limit on client connections, and on requests in progress. Each gets at most a quarter of the file descriptors.
 const MAX_CONNECTIONS: u64 = 32_768;
+/// A job gets at most half of the requests, a route a quarter, and a client a sixteenth. A client thus cannot use up
+/// a route's share, even on the node of its copy and through three ingress nodes.
+const ROUTE_SHARES: usize = 4;
+const CLIENT_SHARES: usize = 16;
 /// The limit on concurrent password checks. Each keeps a core busy, and any client can cause them.
 const MAX_PASSWORD_CHECKS: usize = 2;
 const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,6 +66,7 @@ struct Ingress {
     access_log: AccessLog,
     connections: ConnectionSet,
     requests_by_job: Pool,
+    requests_by_route: Pool,
     requests_by_client: Pool,
     password_checks: Pool,
     /// The connections of clients, including the upgraded ones.
@@ -97,7 +103,7 @@ pub async fn serve(
         ingress.tasks.wait().await;
     };
 
-    let pools = [&ingress.requests_by_job, &ingress.requests_by_client];
+    let pools = [&ingress.requests_by_job, &ingress.requests_by_route, &ingress.requests_by_client];
     // The routes must be loaded before the first connection is accepted.
     tokio::select! {
         biased;
@@ -131,7 +137,8 @@ impl Ingress {
             access_log,
             connections: ConnectionSet::new(capacity),
             requests_by_job: Pool::new("ingress requests", capacity),
-            requests_by_client: Pool::new("ingress requests by client", capacity),
+            requests_by_route: Pool::new("ingress requests by route", capacity).with_shares(ROUTE_SHARES),
+            requests_by_client: Pool::new("ingress requests by client", capacity).with_shares(CLIENT_SHARES),
             password_checks: Pool::new("password checks", MAX_PASSWORD_CHECKS),
             tasks: TaskTracker::new(),
         }

@@ -16,13 +16,13 @@ use pki::users::Users;
 use pool::Owner;
 use proto::model::RouteTls;
 
-use super::Ingress;
 use super::access_log::Entry;
 use super::body::{Exchange, Reply, Upload};
 use super::connection::{BUFFER_BYTES, Peer};
 use super::headers::{self, HTTP_PORT, HTTPS_PORT, Origin, Protocol};
 use super::outcome::{Outcome, Visitor};
 use super::routes::{ActiveRoute, Routes};
+use super::{Ingress, stall};
 
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 const PASSWORD_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,6 +55,7 @@ impl Ingress {
             *text = None;
         }
         outcome.status = Some(response.status());
+        stall::set_waiting_for_client(true);
         Ok(response)
     }
 
@@ -110,9 +111,11 @@ impl Ingress {
         }
 
         let client = Owner::Address(limit_key(origin.client));
+        let unavailable = |_| StatusCode::SERVICE_UNAVAILABLE;
         let permits = [
             self.requests_by_client.try_acquire(&client, 1).map_err(|_| StatusCode::TOO_MANY_REQUESTS)?,
-            self.requests_by_job.try_acquire(&route.owner, 1).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?,
+            self.requests_by_route.try_acquire(&route.owner, 1).map_err(unavailable)?,
+            self.requests_by_job.try_acquire(&route.job, 1).map_err(unavailable)?,
         ];
         if let Some(users) = &route.users {
             Box::pin(self.authenticate(users.clone(), &head, &client)).await?;
@@ -141,7 +144,7 @@ impl Ingress {
         let (mut response, lease) = self.backends.send(route, request, outcome).await?;
 
         let source = outcome.alloc().map(|alloc| (route.clone(), alloc));
-        let exchange = Box::new(Exchange { _lease: lease, _permits: permits, _peer: peer, source });
+        let exchange = Box::new(Exchange { _lease: lease, permits: Arc::new(permits), _peer: peer, source });
         headers::remove_hop_by_hop(response.headers_mut());
         *response.version_mut() = Version::HTTP_11;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {

@@ -32,8 +32,9 @@ pub(super) struct RouteState {
     pub(super) is_stopped: bool,
     /// `None` is the web UI.
     pub(super) target: Option<Target>,
-    /// The owner against whose limit the route's requests count.
+    /// The route and its job, against whose limits the requests count.
     pub(super) owner: Owner,
+    pub(super) job: Owner,
     /// `None` without `basic_auth`.
     pub(super) users: Option<Arc<Users>>,
     /// The responses that have not been reported. The same route of the next configuration shares them.
@@ -152,7 +153,7 @@ impl RouteState {
     /// `before` is the route of the same name in the previous configuration.
     fn new(entry: &RouteEntry, users: Option<Arc<Users>>, before: Option<&ActiveRoute>) -> Self {
         let group = entry.group.clone().map(|(job, group)| GroupKey { job, group });
-        let owner = match entry.job() {
+        let job = match entry.job() {
             Some(job) => Owner::Job(job.clone()),
             None => Owner::Token("web UI".to_owned()),
         };
@@ -166,7 +167,8 @@ impl RouteState {
             ports: entry.route.port.iter().chain(&entry.earlier_ports).cloned().collect(),
             is_stopped: entry.is_stopped,
             target: group.map(|group| Target { group, selector: Selector::Group }),
-            owner,
+            owner: Owner::Route(entry.route.name()),
+            job,
             users,
             traffic: before.map(|route| route.traffic.clone()).unwrap_or_default(),
             health,

@@ -103,6 +103,15 @@ impl Fixture {
         far
     }
 
+    /// Sends a GET with a flow control window that never grows.
+    async fn http2_client(&self, window: u8) -> DuplexStream {
+        let mut client = self.client("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
+        let initial_window_setting = [0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, window];
+        let get = b"\0\0\x11\x01\x05\0\0\0\x01\x82\x86\x84\x01\x0cshop.example";
+        client.write_all(&[&initial_window_setting[..], get].concat()).await.unwrap();
+        client
+    }
+
     #[track_caller]
     fn only_log_entry(&self) -> Value {
         let lines: Vec<Vec<u8>> = self.log.try_iter().collect();
@@ -329,4 +338,37 @@ async fn client_cannot_forge_its_address() {
     let header = read_header(&mut backend).await;
     assert!(header.contains("X-Forwarded-For: 192.0.2.1\r\n"), "{header}");
     assert!(!header.contains("10.9.9.9"), "{header}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn http2_stream_ends_if_its_client_takes_no_data_but_not_if_its_backend_is_silent() {
+    for (window, open_requests) in [(0, 0), (100, 1)] {
+        let fixture = Fixture::start().await;
+        let mut backend = fixture.backend().await;
+
+        let _client = fixture.http2_client(window).await;
+
+        read_header(&mut backend).await;
+        backend.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nfirst").await.unwrap();
+        sleep(299 * SECOND).await;
+        assert_eq!(fixture.ingress.requests_by_job.used(), 1);
+
+        sleep(2 * SECOND).await;
+        assert_eq!(fixture.ingress.requests_by_job.used(), open_requests, "a window of {window}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn buffered_response_counts_against_its_client_until_the_connection_is_closed() {
+    let fixture = Fixture::start().await;
+    let mut backend = fixture.backend().await;
+    let _client = fixture.http2_client(1).await;
+
+    read_header(&mut backend).await;
+    backend.write_all(OK.as_bytes()).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(fixture.ingress.requests_by_client.used(), 1);
+
+    sleep(300 * SECOND).await;
+    assert_eq!(fixture.ingress.requests_by_client.used(), 0);
 }

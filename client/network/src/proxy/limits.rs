@@ -15,10 +15,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::tables::Tables;
 
-/// The maximum number of proxied connections in each direction.
+/// The maximum number of outgoing connections, of incoming ones to names, and of incoming ones to routes.
 const MAX_CONNECTIONS: u64 = 32_768;
-/// A connection needs two file descriptors, so both directions together leave a fifth of them for other uses.
-const DESCRIPTOR_SHARE: u64 = 5;
+/// A connection needs two file descriptors, so the three kinds together leave a seventh of them for other uses.
+const DESCRIPTOR_SHARE: u64 = 7;
+/// A node gets half of the incoming connections, and one job must not use up the share of its node.
+const JOB_SHARES: usize = 4;
 const MAX_LINKS: usize = 4_096;
 /// The maximum number of connections of one listener whose caller is not known yet.
 pub(super) const MAX_UNIDENTIFIED: usize = 1_024;
@@ -29,11 +31,17 @@ const LOG_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Limits {
     /// The connections of this node's tasks, by job.
     pub(super) outgoing: Pool,
-    /// The connections from other nodes, by the caller's job.
-    pub(super) incoming: Pool,
-    /// The same connections by node, because a node can name any job.
-    pub(super) tunnels: Pool,
+    pub(super) names: Incoming,
+    /// Apart from `names`, so that visitors cannot cut a service off from its database.
+    pub(super) routes: Incoming,
     pub(super) links: Pool,
+}
+
+/// Connections from other nodes. Each counts against the calling job and the calling node.
+#[derive(Debug)]
+pub(super) struct Incoming {
+    pub(super) by_job: Pool,
+    pub(super) by_node: Pool,
 }
 
 impl Limits {
@@ -42,14 +50,22 @@ impl Limits {
         let connections = (descriptors / DESCRIPTOR_SHARE).min(MAX_CONNECTIONS) as usize;
         Self {
             outgoing: Pool::new("connections to service names", connections),
-            incoming: Pool::new("connections from other nodes", connections),
-            tunnels: Pool::new("tunnels", connections),
+            names: Incoming {
+                by_job: Pool::new("connections from other nodes", connections).with_shares(JOB_SHARES),
+                by_node: Pool::new("tunnels", connections),
+            },
+            routes: Incoming {
+                by_job: Pool::new("connections from ingress nodes", connections).with_shares(JOB_SHARES),
+                by_node: Pool::new("ingress tunnels", connections),
+            },
             links: Pool::new("peer links", MAX_LINKS),
         }
     }
 
     pub(super) async fn report(&self, tables: &Tables) {
-        report_pools(&[&self.outgoing, &self.incoming, &self.tunnels, &self.links], tables).await;
+        let Self { outgoing, names, routes, links } = self;
+        let pools = [outgoing, &names.by_job, &names.by_node, &routes.by_job, &routes.by_node, links];
+        report_pools(&pools, tables).await;
     }
 }
 

@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::names::access::{Connect, Refusal};
+use client_core::names::access::{Connect, PortRef, Refusal};
 use destination::Usage;
 use limits::{ConnectionSet, Limits, MAX_UNIDENTIFIED, Throttle, Ticket};
 use pki::tls::{Credentials, PeerId, PeerTls};
@@ -244,7 +244,7 @@ impl Proxy {
 
     /// Connects another node to the local agent, which waits for the volumes of the move `id`.
     async fn serve_transfer(&self, stream: &mut Stream, node: &Owner, id: u64) {
-        let Ok(_permit) = self.0.limits.tunnels.try_acquire(node, 1) else { return };
+        let Ok(_permit) = self.0.limits.names.by_node.try_acquire(node, 1) else { return };
 
         // Only root is accepted, because any task could bind the abstract socket's name after the agent has
         // exited.
@@ -257,9 +257,13 @@ impl Proxy {
     }
 
     async fn serve_connect(&self, stream: &mut Stream, node: &Owner, request: &Connect) {
+        let pools = match request.port {
+            PortRef::Number(_) => &self.0.limits.names,
+            PortRef::Names(_) => &self.0.limits.routes,
+        };
         let open = async {
-            let by_node = self.0.limits.tunnels.try_acquire(node, 1);
-            let by_job = self.0.limits.incoming.try_acquire(&Owner::Job(request.caller.clone()), 1);
+            let by_node = pools.by_node.try_acquire(node, 1);
+            let by_job = pools.by_job.try_acquire(&Owner::Job(request.caller.clone()), 1);
             let permits = by_node.ok().zip(by_job.ok()).ok_or(Refusal::Busy)?;
             Ok((self.connect_locally(request).await?, permits))
         };

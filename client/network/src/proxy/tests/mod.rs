@@ -232,7 +232,8 @@ async fn job_at_its_limit_leaves_room_for_another_job_and_is_reported() {
     cluster.place_echo(1, 1).await;
     cluster.wait_for_candidates(1).await;
     let (caller, host) = (&cluster.nodes[0], &cluster.nodes[1]);
-    for (pool, node) in [(&caller.proxy.0.limits.outgoing, caller), (&host.proxy.0.limits.incoming, host)] {
+    for (pool, node) in [(&caller.proxy.0.limits.outgoing, caller), (&host.proxy.0.limits.names.by_job, host)]
+    {
         let hold = |job| {
             pool.try_acquire(&pool::Owner::Job(proto::ids::JobKey::new("default", job)), pool.capacity() / 2)
         };
@@ -292,6 +293,6 @@ async fn burst_of_connections_is_served_completely() {
         futures::future::join_all((0..60).map(|_| exchange())).await;
     }
     let used =
-        |node: &testing::Node| node.proxy.0.limits.outgoing.used() + node.proxy.0.limits.tunnels.used();
+        |node: &testing::Node| node.proxy.0.limits.outgoing.used() + node.proxy.0.limits.names.by_node.used();
     until(|| cluster.nodes.iter().all(|node| used(node) == 0)).await;
 }

@@ -17,7 +17,7 @@ async fn with_both_paths(test: impl AsyncFn(TcpStream, TcpStream)) {
         let client = cluster.nodes[0].open("default", GROUP).await;
         test(client, listener.accept().await.unwrap().0).await;
         let limits = [0, 1].map(|node| &cluster.nodes[node].proxy.0.limits);
-        until(|| limits[0].outgoing.used() + limits[1].tunnels.used() == 0).await;
+        until(|| limits[0].outgoing.used() + limits[1].names.by_node.used() == 0).await;
     };
     timeout(TIMEOUT * 4, async { tokio::join!(run(0), run(1)) }).await.unwrap();
 }
