@@ -59,7 +59,12 @@ impl<T: AsRef<Route>> Table<T> {
         let is_safe = |reading: &String| {
             simplify(reading).is_some_and(|path| !protected.iter().any(|prefix| may_mean(&path, prefix)))
         };
-        if decodings(path).iter().all(is_safe) { Ok(found) } else { Err(NoMatch::AmbiguousPath) }
+        let mut readings = decodings(path);
+        let as_urls: Vec<String> =
+            readings.iter().filter_map(|path| without_host(found.as_ref(), path)).collect();
+        readings.extend(as_urls.iter().flat_map(|path| decodings(path)));
+
+        if readings.iter().all(is_safe) { Ok(found) } else { Err(NoMatch::AmbiguousPath) }
     }
 }
 
@@ -102,6 +107,17 @@ fn decodings(path: &str) -> Vec<String> {
     let readings = [path.to_owned(), bare.join("/")];
     // Each reading yields itself, and the results of the two rounds.
     readings.into_iter().flat_map(|reading| std::iter::successors(Some(reading), decode).take(3)).collect()
+}
+
+/// Returns the path that an application sees if it parses the forwarded one as a URL. `new URL("//x/admin", base)` takes
+/// `x` for a host, and accepts backslashes too (WHATWG URL Standard). Returns `None` if the path has no such host.
+fn without_host(route: &Route, path: &str) -> Option<String> {
+    const SLASHES: [char; 2] = ['/', '\\'];
+
+    let stripped = if route.strip_prefix { route.prefix() } else { "" };
+    let host_and_path = path.strip_prefix(stripped)?.strip_prefix(SLASHES)?.strip_prefix(SLASHES)?;
+    let (_, rest) = host_and_path.trim_start_matches(SLASHES).split_once(SLASHES)?;
+    Some(format!("{stripped}/{rest}"))
 }
 
 /// Normalizes the differences that applications are known to ignore, such as case, repeated slashes and
@@ -155,12 +171,23 @@ mod tests {
     fn no_spelling_gets_around_a_rule() {
         let tricks = "//admin /%61dmin /%2561dmin /ADMIN/x /admin;x/y /;x/admin /;%2fx/admin /admin%2fx /admin\\x /admin%20 \
                       /admin. /admin%00x /admin%3f /./admin /x/../admin /x/%2e%2e/admin /x/..;/admin /admin/public/.. \
-                      /admin/public/..%5cx //admin/PUBLIC /admin%a0 /admin.json";
+                      /admin/public/..%5cx //admin/PUBLIC /admin%a0 /admin.json \
+                      //x/admin /\\x/admin ///x\\admin //x/%61dmin /%2fx/admin //a%2fb@x/%61dmin";
         for path in tricks.split(' ') {
             assert_eq!(find(&["/", "/admin!", "/admin/public"], path), Err(NoMatch::AmbiguousPath), "{path}");
             assert_eq!(find(&["/!"], path).as_deref(), Ok("/"), "{path}");
         }
         assert_eq!(find(&["/api"], "/api/../internal"), Err(NoMatch::AmbiguousPath));
+    }
+
+    #[test]
+    fn stripped_prefix_does_not_uncover_a_host() {
+        let api = Route { path: "/api".into(), strip_prefix: true, ..Route::new("a") };
+        let admin = Route { path: "/api/admin".into(), basic_auth: Some("users".into()), ..Route::new("a") };
+        let table = Table::new([api, admin].map(Box::new));
+
+        assert_eq!(table.find("a", "/api//x/admin"), Err(NoMatch::AmbiguousPath));
+        assert!(table.find("a", "/api/x/admin").is_ok());
     }
 
     #[test]
