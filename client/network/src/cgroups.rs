@@ -30,6 +30,16 @@ pub(crate) fn mark(root: &Path, cgroup: &str) -> Option<u32> {
     Some(hash(task.metadata().ok()?.ino()))
 }
 
+/// Returns whether the cgroup with this ID is `directory` or lies below it.
+pub(crate) fn contains(directory: &Path, id: u64) -> bool {
+    if directory.metadata().is_ok_and(|own| own.ino() == id) {
+        return true;
+    }
+
+    let mut entries = directory.read_dir().into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()) && contains(&entry.path(), id))
+}
+
 /// The kernel's `jhash` of eight bytes with seed 1, scaled like `reciprocal_scale`.
 pub(crate) fn hash(id: u64) -> u32 {
     let key = u64::from_le_bytes(id.to_ne_bytes());

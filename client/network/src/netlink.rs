@@ -49,11 +49,14 @@ pub(crate) fn receive(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<&[u8]>
 pub(crate) fn netfilter_message(kind: u16, flags: u16, resource: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
     // `nfgenmsg` has the family, version 0 and a resource ID.
     let body = [&[NFPROTO_IPV4, 0], &resource.to_be_bytes(), attributes.concat().as_slice()].concat();
+    message(kind, flags, &body)
+}
 
+pub(crate) fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
     // `nlmsghdr` ends with a sequence number and a port ID, which may both be 0.
     let length = (HEADER_BYTES + body.len()) as u32;
     let flags = flags | NLM_F_REQUEST;
-    [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], &body].concat()
+    [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body].concat()
 }
 
 pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
@@ -80,15 +83,17 @@ pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = (u16, &[u8])
 
 /// Returns the value at a path of nested attributes in the body of a netfilter message.
 pub(crate) fn find<'m>(body: &'m [u8], path: &[u16]) -> Option<&'m [u8]> {
-    path.iter().try_fold(body.get(NETFILTER_HEADER_BYTES..)?, |mut attributes, wanted| {
-        loop {
-            let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
-            let value = attributes.get(ATTRIBUTE_HEADER_BYTES..length)?;
-            let kind = u16::from_ne_bytes([attributes[2], attributes[3]]) & !NLA_F_NESTED;
-            if kind == *wanted {
-                return Some(value);
-            }
-            attributes = attributes.get(length.next_multiple_of(ALIGNMENT)..)?;
+    path.iter().copied().try_fold(body.get(NETFILTER_HEADER_BYTES..)?, find_attribute)
+}
+
+pub(crate) fn find_attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
+    loop {
+        let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
+        let value = attributes.get(ATTRIBUTE_HEADER_BYTES..length)?;
+        let kind = u16::from_ne_bytes([attributes[2], attributes[3]]) & !NLA_F_NESTED;
+        if kind == wanted {
+            return Some(value);
         }
-    })
+        attributes = attributes.get(length.next_multiple_of(ALIGNMENT)..)?;
+    }
 }

@@ -82,4 +82,4 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 
 http.server.ThreadingHTTPServer.request_queue_size = 1024
-http.server.ThreadingHTTPServer(("", int(sys.argv[1])), Handler).serve_forever()
+http.server.ThreadingHTTPServer((os.environ.get("ADDRESS", ""), int(sys.argv[1])), Handler).serve_forever()

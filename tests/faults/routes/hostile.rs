@@ -1,7 +1,7 @@
 //! Hostile clients.
 
 use std::io::Read as _;
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::time::Instant;
 
 use faults::cluster::Cluster;
@@ -119,4 +119,29 @@ fn floods_of_slow_clients_and_resets_starve_no_route() {
         );
     }
     assert_eq!(cluster.hosts[0].ingress_pids(), pids);
+}
+
+#[test]
+fn program_on_loopback_gets_no_request_for_the_same_port_of_a_task() {
+    let cluster = start_pair(|_| {});
+
+    // The ingress process connects to the first copy itself, and the network process to the second.
+    for host in &cluster.hosts {
+        let (name, address) = (host.node(), host.address());
+        let route = format!("{{host: {name}.example.com, tls: none}}");
+        cluster.deploy(&[cluster.web_job(
+            &name,
+            &route,
+            &format!("node: {name}\nenv: {{ADDRESS: {address}}}"),
+        )]);
+
+        // This listener never answers.
+        let port = cluster.status(&name).expect("the status")["allocs"][0]["ports"]["http"].clone();
+        let _thief =
+            host.netns.within(|| TcpListener::bind(format!("127.0.0.1:{port}"))).expect("a free port");
+        assert_eq!(
+            cluster.curl(0, &["-m", "20", &format!("http://{name}.example.com/")]).as_deref(),
+            Ok("0")
+        );
+    }
 }

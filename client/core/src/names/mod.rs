@@ -49,6 +49,21 @@ impl LocalAlloc {
     pub const fn status(&self) -> CopyStatus {
         CopyStatus { is_ready: self.is_ready, role: self.role }
     }
+
+    /// Returns the cgroups that may listen at one of the allocation's addresses. The result is empty for the address
+    /// of a container, where no other program can listen.
+    #[must_use]
+    pub fn cgroups_at(&self, address: IpAddr) -> Vec<String> {
+        if self.containers.contains(&address) {
+            return Vec::new();
+        }
+
+        let cgroups = self.sources.iter().filter_map(|source| match source {
+            Source::Cgroup(path) => Some(path.clone()),
+            Source::Address(_) => None,
+        });
+        cgroups.collect()
+    }
 }
 
 /// The fields of a [`LocalAlloc`] that its node announces to the other nodes.

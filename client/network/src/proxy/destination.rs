@@ -1,6 +1,7 @@
 //! Connects to the allocations on this node, and counts their connections for draining.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -8,10 +9,11 @@ use client_core::names::access::{self, Connect, PortRef, Refusal};
 use parking_lot::Mutex;
 use proto::catalog::{Selector, Target};
 use proto::ids::AllocId;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
-use super::Proxy;
 use super::source::{Place, Upstream};
+use super::{Proxy, listener};
 use crate::tunnel;
 
 /// The only copy of a group is drained once its connections have been idle for this long.
@@ -86,7 +88,7 @@ impl Proxy {
         };
 
         for address in addresses {
-            if let Ok(socket) = tunnel::dial(address).await {
+            if let Some(socket) = self.dial_task(request.alloc, address).await {
                 let place = Place::Local(activity);
                 return Ok(Upstream {
                     alloc: request.alloc,
@@ -97,6 +99,20 @@ impl Proxy {
             }
         }
         Err(Refusal::Closed)
+    }
+
+    /// Connects to an address of an allocation, unless another program listens there.
+    async fn dial_task(&self, alloc: AllocId, address: SocketAddr) -> Option<TcpStream> {
+        let cgroups = self.0.tables.allocs.borrow().get(&alloc)?.cgroups_at(address.ip());
+        let socket = tunnel::dial(address).await.ok()?;
+
+        if listener::is_foreign(&socket, &cgroups) {
+            self.0.denials.warn(format_args!(
+                "{address} gets no connections for allocation {alloc}: another program listens there"
+            ));
+            return None;
+        }
+        Some(socket)
     }
 
     /// Waits until the allocation is no longer ready and has no open connection. If its group has no other copy to take

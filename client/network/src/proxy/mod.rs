@@ -2,6 +2,7 @@
 
 mod destination;
 pub(crate) mod limits;
+mod listener;
 mod source;
 mod stream;
 #[cfg(test)]
