@@ -31,6 +31,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return self.send_error(500)
         if self.headers["Upgrade"] == "websocket":
             return self.echo_socket()
+        if self.path == "/too-large":
+            self.close_connection = True
+            return self.wfile.write(b"HTTP/1.1 413 Too Large\r\nContent-Length: 2\r\nConnection: close\r\n\r\nno")
         if self.path == "/events":
             self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: event\n\n")
             return time.sleep(3600)

@@ -145,3 +145,15 @@ fn program_on_loopback_gets_no_request_for_the_same_port_of_a_task() {
         );
     }
 }
+
+#[test]
+fn response_arrives_although_the_application_refuses_the_rest_of_an_upload() {
+    let cluster = start();
+    let file = cluster.file("upload");
+    std::fs::write(&file, vec![0; 4 << 20]).expect("writable");
+
+    for host in ["shop", "other"].repeat(60) {
+        let url = format!("http://{host}.example.com/too-large");
+        assert_eq!(cluster.curl(0, &["-H", "Expect:", "-T", &file, &url]), Err("413".to_owned()), "{host}");
+    }
+}

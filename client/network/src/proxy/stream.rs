@@ -1,8 +1,9 @@
 //! A connection to a copy as a stream that this process reads and writes itself.
 
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -21,6 +22,9 @@ pub struct UpstreamStream {
     upstream: Option<Upstream>,
     reset: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     is_shut_down: bool,
+    /// Reported only after the last byte from the copy, which may have refused an upload and closed its socket.
+    write_error: Option<io::ErrorKind>,
+    has_read_all: bool,
 }
 
 impl UpstreamStream {
@@ -28,7 +32,7 @@ impl UpstreamStream {
     pub fn new(upstream: Upstream) -> Self {
         // Every poll locks the token, so the connections to one node must not share it.
         let reset = upstream.reset().map(|reset| Box::pin(reset.child_token().cancelled_owned()));
-        Self { upstream: Some(upstream), reset, is_shut_down: false }
+        Self { upstream: Some(upstream), reset, is_shut_down: false, write_error: None, has_read_all: false }
     }
 
     fn poll<T>(
@@ -49,6 +53,28 @@ impl UpstreamStream {
         }
         result
     }
+
+    /// Like [`Self::poll`], but returns `discarded` while a closed connection has unread bytes.
+    fn poll_output<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        discarded: T,
+        operation: impl FnOnce(Pin<&mut Box<dyn Socket>>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if self.write_error.is_none() {
+            match ready!(self.poll(context, operation)) {
+                Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => {
+                    self.write_error = Some(error.kind())
+                }
+                result => return Poll::Ready(result),
+            }
+        }
+
+        match self.write_error {
+            Some(kind) if self.has_read_all => Poll::Ready(Err(kind.into())),
+            _ => Poll::Ready(Ok(discarded)),
+        }
+    }
 }
 
 impl AsyncRead for UpstreamStream {
@@ -57,13 +83,22 @@ impl AsyncRead for UpstreamStream {
         context: &mut Context<'_>,
         to: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.get_mut().poll(context, |socket, context| socket.poll_read(context, to))
+        let this = self.get_mut();
+        let room = to.remaining();
+        ready!(this.poll(context, |socket, context| socket.poll_read(context, to)))?;
+
+        // The kernel reports a reset only once. A truncated response must not look complete.
+        this.has_read_all = room > 0 && to.remaining() == room;
+        if this.has_read_all && this.write_error == Some(ConnectionReset) {
+            return Poll::Ready(Err(ConnectionReset.into()));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for UpstreamStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.get_mut().poll(context, |socket, context| socket.poll_write(context, bytes))
+        self.get_mut().poll_output(context, bytes.len(), |socket, context| socket.poll_write(context, bytes))
     }
 
     fn poll_write_vectored(
@@ -71,7 +106,9 @@ impl AsyncWrite for UpstreamStream {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().poll(context, |socket, context| socket.poll_write_vectored(context, parts))
+        let length = parts.iter().map(|part| part.len()).sum();
+        self.get_mut()
+            .poll_output(context, length, |socket, context| socket.poll_write_vectored(context, parts))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -79,7 +116,7 @@ impl AsyncWrite for UpstreamStream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().poll(context, |socket, context| socket.poll_flush(context))
+        self.get_mut().poll_output(context, (), |socket, context| socket.poll_flush(context))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
