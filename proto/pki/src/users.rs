@@ -1,6 +1,7 @@
 //! The users of a route with `basic_auth`.
 
 use std::collections::BTreeMap;
+use std::hint::black_box;
 use std::sync::OnceLock;
 
 use ring::digest::{SHA256, digest};
@@ -14,7 +15,8 @@ pub struct Users(BTreeMap<String, Password>);
 
 #[derive(Debug)]
 struct Password {
-    bcrypt: Option<String>,
+    /// The hash and its cost.
+    bcrypt: Option<(String, u32)>,
     /// The SHA-256 digest of the password, once it is known. The time to compare two digests reveals no password.
     digest: OnceLock<Vec<u8>>,
 }
@@ -41,22 +43,39 @@ impl Users {
         if users.is_empty() { Err("it has no user".to_owned()) } else { Ok(Self(users)) }
     }
 
-    /// Checks a password quickly. Returns `None` if only [`Self::verify`] can decide.
+    /// Checks a password quickly. Returns `None` if only [`Self::verify`] can decide, which is the case for every wrong
+    /// password or user if the list has a hash.
     #[must_use]
     pub fn check(&self, user: &str, password: &str) -> Option<bool> {
-        let Some(known) = self.0.get(user) else { return Some(false) };
-        Some(*known.digest.get()? == sha256(password))
+        let given = sha256(password);
+        let is_correct = self.0.get(user).and_then(|known| known.digest.get()) == Some(&given);
+        (is_correct || self.highest_cost().is_none()).then_some(is_correct)
     }
 
     /// Checks a password against its bcrypt hash, which blocks for up to a second. Remembers a correct one.
+    ///
+    /// Every failure takes as long as the slowest hash, so that the time does not reveal which users exist.
     #[must_use]
     pub fn verify(&self, user: &str, password: &str) -> bool {
-        let Some(Password { bcrypt: Some(hash), digest }) = self.0.get(user) else { return false };
-        let is_correct = bcrypt::verify(password, hash).unwrap_or(false);
-        if is_correct {
+        let Some(highest) = self.highest_cost() else { return false };
+        let spend = |cost| drop(black_box(bcrypt::hash_with_salt(password, cost, [0; 16])));
+
+        let Some(Password { bcrypt: Some((hash, cost)), digest }) = self.0.get(user) else {
+            spend(highest);
+            return false;
+        };
+        if bcrypt::verify(password, hash).unwrap_or(false) {
             digest.set(sha256(password)).ok();
+            return true;
         }
-        is_correct
+
+        // Each step of the cost doubles the time.
+        (*cost..highest).for_each(spend);
+        false
+    }
+
+    fn highest_cost(&self) -> Option<u32> {
+        self.0.values().filter_map(|known| known.bcrypt.as_ref()).map(|(_, cost)| *cost).max()
     }
 }
 
@@ -66,7 +85,8 @@ impl Password {
             return Some(Self { bcrypt: None, digest: sha256(text).into() });
         }
         let cost = text.parse::<bcrypt::HashParts>().ok()?.get_cost();
-        (cost <= MAX_BCRYPT_COST).then(|| Self { bcrypt: Some(text.to_owned()), digest: OnceLock::new() })
+        (cost <= MAX_BCRYPT_COST)
+            .then(|| Self { bcrypt: Some((text.to_owned(), cost)), digest: OnceLock::new() })
     }
 }
 
@@ -82,10 +102,20 @@ mod tests {
     fn hash_is_verified_once_and_is_not_itself_a_password() {
         let hash = bcrypt::hash("right", 4).unwrap();
         let users = Users::parse(format!("# team\nann:a:b\r\n\nbob:{hash}\n").as_bytes()).unwrap();
-        assert_eq!(["a:b", "a"].map(|it| users.check("ann", it)), [Some(true), Some(false)]);
-        assert_eq!((users.check("eve", ""), users.check("bob", "right")), (Some(false), None));
+        assert_eq!(["a:b", "a"].map(|it| users.check("ann", it)), [Some(true), None]);
+        assert_eq!((users.check("eve", ""), users.check("bob", "right")), (None, None));
+        assert!(!users.verify("eve", "right") && !users.verify("ann", "right"));
         assert!(!users.verify("bob", &hash) && users.verify("bob", "right"));
-        assert_eq!(["right", "wrong"].map(|it| users.check("bob", it)), [Some(true), Some(false)]);
+        assert_eq!(["right", "wrong"].map(|it| users.check("bob", it)), [Some(true), None]);
+    }
+
+    #[test]
+    fn list_without_hashes_needs_no_slow_check() {
+        let users = Users::parse(b"ann:a").unwrap();
+        assert_eq!(
+            [("ann", "b"), ("eve", "a")].map(|(user, password)| users.check(user, password)),
+            [Some(false); 2]
+        );
     }
 
     #[test]

@@ -15,6 +15,7 @@ use hyper_util::rt::TokioIo;
 use pki::users::Users;
 use pool::Owner;
 use proto::model::RouteTls;
+use tokio::time::timeout;
 
 use super::access_log::Entry;
 use super::body::{Exchange, Reply, Upload};
@@ -118,7 +119,7 @@ impl Ingress {
             self.requests_by_job.try_acquire(&route.job, 1).map_err(unavailable)?,
         ];
         if let Some(users) = &route.users {
-            Box::pin(self.authenticate(users.clone(), &head, &client)).await?;
+            Box::pin(self.authenticate(route, users.clone(), &head, &client)).await?;
         }
 
         if route.is_stopped {
@@ -159,16 +160,28 @@ impl Ingress {
 
     /// Checks the basic authentication of a request. Fails with 401, or with 429 if too many checks are
     /// running.
-    async fn authenticate(&self, users: Arc<Users>, head: &Parts, client: &Owner) -> Result<(), StatusCode> {
+    async fn authenticate(
+        &self,
+        route: &ActiveRoute,
+        users: Arc<Users>,
+        head: &Parts,
+        client: &Owner,
+    ) -> Result<(), StatusCode> {
         let (user, password) = headers::basic_credentials(&head.headers).ok_or(StatusCode::UNAUTHORIZED)?;
         let is_correct = match users.check(&user, &password) {
             Some(is_correct) => is_correct,
             None => {
-                let permit = self.password_checks.acquire_within(client, 1, PASSWORD_CHECK_TIMEOUT).await;
-                let permit = permit.map_err(|_| StatusCode::TOO_MANY_REQUESTS)?;
+                // Visitors who guess passwords must delay neither the other clients nor the other routes.
+                let acquire = async {
+                    let of_client = route.password_checks.acquire(client, 1).await;
+                    (of_client, self.password_checks.acquire(&route.owner, 1).await)
+                };
+                let permits = timeout(PASSWORD_CHECK_TIMEOUT, acquire).await;
+                let permits = permits.map_err(|_| StatusCode::TOO_MANY_REQUESTS)?;
+
                 let verify = move || {
-                    // The thread keeps the permit, because it continues if the client gives up.
-                    let _permit = permit;
+                    // The thread keeps the permits, because it continues if the client gives up.
+                    let _permits = permits;
                     // Another request of the same page may have verified the password in the meantime.
                     users.check(&user, &password).unwrap_or_else(|| users.verify(&user, &password))
                 };

@@ -8,7 +8,7 @@ use client_core::ingress::matching::Table;
 use parking_lot::{Mutex, MutexGuard};
 use pki::tls::site::SiteCertificate;
 use pki::users::Users;
-use pool::Owner;
+use pool::{Owner, Pool};
 use proto::catalog::{Catalog, GroupKey, Selector, Target};
 use proto::ids::AllocId;
 use proto::ingress::{Config, RouteEntry, Traffic, TrafficByRoute, TrafficReport};
@@ -37,6 +37,8 @@ pub(super) struct RouteState {
     pub(super) job: Owner,
     /// `None` without `basic_auth`.
     pub(super) users: Option<Arc<Users>>,
+    /// The checks that run or are next, by client.
+    pub(super) password_checks: Pool,
     /// The responses that have not been reported. The same route of the next configuration shares them.
     traffic: Arc<Mutex<Traffic>>,
     /// The same route of the next configuration shares this too.
@@ -170,6 +172,7 @@ impl RouteState {
             owner: Owner::Route(entry.route.name()),
             job,
             users,
+            password_checks: Pool::new("password checks", super::MAX_PASSWORD_CHECKS),
             traffic: before.map(|route| route.traffic.clone()).unwrap_or_default(),
             health,
         }
