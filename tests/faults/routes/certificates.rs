@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use faults::cluster::{Cluster, LONG_TIMEOUT};
-use faults::ingress::Pebble;
+use faults::ingress::{Pebble, WILDCARD_TLS};
 use support::wait::until;
 
 /// traefik/traefik#5792 and Dokploy/dokploy#3724
@@ -54,4 +54,20 @@ fn certificate_is_renewed_before_it_expires_and_a_failing_order_raises_an_alert(
     }
     assert_eq!(pebble.certificates(), 2);
     cluster.wait_output(&["alert", "list", "--json"], &["certificate_failing", "wrong.example.com"]);
+}
+
+#[test]
+fn expired_certificate_replaces_no_valid_one() {
+    let cluster = super::start_pair(|_| {});
+    cluster.deploy(&[cluster.web_job("shop", &format!("{{host: shop.example.com, {WILDCARD_TLS}}}"), "")]);
+
+    let site = cluster.file("site");
+    cluster
+        .net
+        .admin_netns()
+        .sh(&format!("openssl x509 -in {site}.crt -key {site}.key -days -1 -out {site}.old"));
+    let refused = cluster.user().run(&["secret", "set", &format!("site-cert=@{site}.old")]);
+    assert!(refused.code != 0 && refused.stderr.contains("the certificate expired at"), "{refused:?}");
+
+    assert_eq!(cluster.wait_page(0, &["https://shop.example.com/"]), "0");
 }

@@ -194,7 +194,16 @@ fn check_secrets(
     }
 
     let RouteTls::Secrets { certificate, key } = &route.tls else { return Ok(()) };
+
+    // A certificate that has expired in use has an alert, and must not block a deployment or a rollback.
+    let is_replaced = new_values.iter().any(|(id, _)| *id == SecretId::new(&job.namespace, certificate));
+    let is_in_use =
+        || state.claimed_routes().any(|(owner, claimed)| owner == job && claimed.tls == route.tls);
+
     let reason = match SiteCertificate::from_pem(&value(certificate)?, &value(key)?) {
+        Ok(parsed) if parsed.expires_at <= call.cluster.now() && (is_replaced || !is_in_use()) => {
+            format!("the certificate expired at {}", parsed.expires_at)
+        }
         // Only a wildcard covers an arbitrary label.
         Ok(parsed) if parsed.covers(&route.host.replace('*', "any-name")) => return Ok(()),
         Ok(_) => format!("the certificate is not valid for {}", route.host),
