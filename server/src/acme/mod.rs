@@ -48,7 +48,8 @@ async fn order_due_certificates(cluster: &Cluster, store: &SecretStore) {
         Due { hosts: due_hosts(&state, cluster.now()), ingress: state.ingress.clone() }
     };
     let order = |host: String, acme: AcmeSettings| {
-        Attempt { cluster, store, registration: &registration, acme, host }.run()
+        let retry_after = http_client::RetryAfter::default();
+        Attempt { cluster, store, registration: &registration, acme, host, retry_after }.run()
     };
 
     run_orders(find_due, order).await;

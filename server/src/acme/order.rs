@@ -38,6 +38,7 @@ pub(super) struct Attempt<'a> {
     pub(super) registration: &'a Mutex<()>,
     pub(super) acme: AcmeSettings,
     pub(super) host: String,
+    pub(super) retry_after: http_client::RetryAfter,
 }
 
 impl Attempt<'_> {
@@ -60,7 +61,8 @@ impl Attempt<'_> {
         tracing::warn!(host = self.host, "cannot order a certificate: {message}");
 
         let is_account_lost = problem_type(&error) == Some("accountDoesNotExist");
-        let recorded = self.record(OrderStep::Failed { message, is_account_lost }).await;
+        let retry_after = *self.retry_after.lock();
+        let recorded = self.record(OrderStep::Failed { message, is_account_lost, retry_after }).await;
         // Only a recorded failure delays the next attempt, so pause here instead. Skip the pause if the ACME
         // settings have changed: the state then rejects the record, and the new settings should be tried at
         // once.
@@ -105,7 +107,8 @@ impl Attempt<'_> {
     }
 
     async fn load_or_create_account(&self) -> Result<Account, BoxError> {
-        let builder = Account::builder_with_http(http_client::new(self.acme.ca.as_deref())?);
+        let client = http_client::new(self.acme.ca.as_deref(), self.retry_after.clone())?;
+        let builder = Account::builder_with_http(client);
         let registration = self.registration.lock().await;
         let state = self.cluster.snapshot();
         if let Some(known) = &state.ingress.account {

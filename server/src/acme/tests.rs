@@ -64,7 +64,12 @@ fn issued(lifetime_seconds: u64) -> Option<IssuedCertificate> {
 }
 
 fn failure(retry_second: u64) -> Option<OrderFailure> {
-    Some(OrderFailure { message: String::new(), count: 1, retry_at: Timestamp(retry_second * 1000) })
+    Some(OrderFailure {
+        is_rate_limited: false,
+        message: String::new(),
+        count: 1,
+        retry_at: Timestamp(retry_second * 1000),
+    })
 }
 
 #[tokio::test(start_paused = true)]

@@ -62,7 +62,8 @@ impl Evaluation<'_> {
             return Some(self.condition(AlertKind::CertificateExpiring, subject, summary, verb));
         }
         let summary = format!("cannot order a certificate for {host}{cause}");
-        (failure?.count >= MIN_FAILED_ORDERS)
+        // Under a rate limit, the second order can be days away.
+        (failure?.count >= MIN_FAILED_ORDERS || failure?.is_rate_limited)
             .then(|| self.condition(AlertKind::CertificateFailing, subject, summary, ""))
     }
 

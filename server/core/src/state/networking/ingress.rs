@@ -19,6 +19,8 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// The minutes between failed orders. The last entry repeats. Let's Encrypt allows five failed validations per host and
 /// hour, so this leaves one for a retry by the user.
 const BACKOFF_MINUTES: [u64; 9] = [1, 5, 15, 45, 60, 60, 60, 120, 180];
+/// The longest rate limit of Let's Encrypt lasts a week.
+const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 86_400);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -92,6 +94,9 @@ pub struct OrderFailure {
     /// The number of failures since the last success.
     pub count: u32,
     pub retry_at: Timestamp,
+    /// Whether the CA has asked for more than the usual pause.
+    #[serde(default)]
+    pub is_rate_limited: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +118,9 @@ pub enum OrderStep {
     Failed {
         message: String,
         is_account_lost: bool,
+        /// The pause that the CA has asked for.
+        #[serde(default, with = "proto::encoding::millis")]
+        retry_after: Duration,
     },
 }
 
@@ -159,11 +167,17 @@ impl IssuedCertificate {
 }
 
 impl CertificateRecord {
-    pub(in crate::state) fn fail(&mut self, message: String, now: Timestamp) {
+    pub(in crate::state) fn fail(&mut self, message: String, retry_after: Duration, now: Timestamp) {
         let earlier = self.failure.as_ref().map_or(0, |failure| failure.count);
         let minutes = BACKOFF_MINUTES[(earlier as usize).min(BACKOFF_MINUTES.len() - 1)];
-        let retry_at = now.plus(Duration::from_secs(minutes * 60));
-        self.failure = Some(OrderFailure { message, count: earlier.saturating_add(1), retry_at });
+        let backoff = Duration::from_secs(minutes * 60);
+
+        self.failure = Some(OrderFailure {
+            message,
+            count: earlier.saturating_add(1),
+            retry_at: now.plus(retry_after.clamp(backoff, MAX_RETRY_AFTER)),
+            is_rate_limited: retry_after > backoff,
+        });
         self.order = None;
     }
 }

@@ -60,7 +60,7 @@ fn is_due_in(world: &World, millis: u64) -> bool {
 }
 
 fn failure() -> OrderStep {
-    OrderStep::Failed { message: "no record".into(), is_account_lost: false }
+    OrderStep::Failed { message: "no record".into(), is_account_lost: false, retry_after: Duration::ZERO }
 }
 
 #[test]
@@ -127,4 +127,15 @@ fn only_enabled_nodes_get_the_routes_and_a_stopped_job_keeps_its_own() {
     let config = builder.rows().ingress_of(enabled).unwrap();
     assert!(config.routes[0].is_stopped && config.values.len() == 1);
     assert_eq!(builder.rows().ingress_of(world.node(1)), None);
+}
+
+#[test]
+fn next_order_waits_as_long_as_the_ca_asks() {
+    let mut world = with_certificate();
+    world.advance(60 * DAY);
+
+    let retry_after = Duration::from_millis(DAY);
+    record(&mut world, OrderStep::Failed { message: "too many".into(), is_account_lost: false, retry_after });
+    assert_eq!([DAY - 1, DAY].map(|it| is_due_in(&world, it)), [false, true]);
+    assert_eq!(crate::alerts::routes::findings(&world.state, |_| None, world.state.now).len(), 1);
 }

@@ -81,8 +81,8 @@ impl State {
             OrderStep::Issued(issued) => {
                 *record = CertificateRecord { issued: Some(issued), ..<_>::default() }
             }
-            OrderStep::Failed { message, is_account_lost } => {
-                record.fail(message, self.now);
+            OrderStep::Failed { message, is_account_lost, retry_after } => {
+                record.fail(message, retry_after, self.now);
                 self.ingress.account.take_if(|_| is_account_lost);
             }
         }
