@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Instant;
 
 use faults::cluster::Cluster;
-use faults::services::jobs::Driver;
+use faults::services::jobs::{Driver, SMALL};
 use support::process::raise_open_file_limit;
 
 use super::{read_until, send, start_pair};
@@ -156,4 +156,20 @@ fn response_arrives_although_the_application_refuses_the_rest_of_an_upload() {
         let url = format!("http://{host}.example.com/too-large");
         assert_eq!(cluster.curl(0, &["-H", "Expect:", "-T", &file, &url]), Err("413".to_owned()), "{host}");
     }
+}
+
+#[test]
+fn job_gets_the_port_of_the_ingress_only_after_that_is_disabled() {
+    let cluster = start_pair(|_| {});
+    let file = cluster.file("thief.yml");
+    let job = format!(
+        "name: thief\ncommand: sleep\nargs: [1000]\nnode: n0\nports: {{http: {{static: 80}}}}\n{SMALL}"
+    );
+    std::fs::write(&file, job).expect("writable");
+
+    cluster.run_ok(&["run", "--detach", &file]);
+    cluster.wait_output(&["why", "thief"], &["the ingress on n0 has port 80"]);
+
+    cluster.run_ok(&["ingress", "disable", "n0"]);
+    cluster.wait_job("thief", "it runs", |status| status["allocs"][0]["state"] == "running");
 }

@@ -157,7 +157,9 @@ impl Request {
     ) -> bool {
         let leaves = |holder: &Alloc| Some(holder.id) == self.takes_over || will_stop(holder);
         let comes_free = |port: &Port| {
-            !capacity.is_port_proposed(node, *port) && capacity.state.port_holders(node, *port).all(leaves)
+            !capacity.is_port_proposed(node, *port)
+                && !capacity.state.is_ingress_port(node, *port)
+                && capacity.state.port_holders(node, *port).all(leaves)
         };
         self.static_ports.iter().all(comes_free)
     }

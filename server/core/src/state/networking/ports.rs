@@ -4,7 +4,7 @@ use std::fmt;
 
 use imbl::OrdMap;
 use proto::ids::{AllocId, NodeId};
-use proto::model::Port;
+use proto::model::{Port, Protocol};
 
 use crate::state::{Alloc, State};
 
@@ -63,9 +63,21 @@ impl State {
         })
     }
 
-    /// Returns whether an allocation other than `except` prevents the use of a static port on a node.
+    /// Returns whether the node's ingress listens on a static port. A task that waited for such a port would take it at
+    /// the next reboot, with the visitors of all routes.
+    #[must_use]
+    pub fn is_ingress_port(&self, node: NodeId, port: Port) -> bool {
+        let (Some(node), Some(number)) = (self.nodes.get(&node), port.number) else { return false };
+        port.protocol != Protocol::Udp && node.identity.ingress_ports().contains(&number)
+    }
+
+    /// Returns whether the ingress or an allocation other than `except` prevents the use of a static port on a node.
     #[must_use]
     pub fn is_port_taken(&self, node: NodeId, port: Port, except: Option<AllocId>) -> bool {
+        if self.is_ingress_port(node, port) {
+            return true;
+        }
+
         match port.number {
             // The common case needs no look at the node's allocations.
             Some(number) if port == Port::exclusive(number) && except.is_none() => {
