@@ -26,6 +26,8 @@ STANZA_OK, STANZA_MISSING, STANZA_WITHOUT_BACKUP, STANZA_INCOMPLETE = 0, 1, 2, 3
 
 # pgBackRest exits with 1 for a missing file. PostgreSQL takes every code below 126 for the end of the WAL.
 RESTORE_COMMAND = 'pgbackrest archive-get %f "%p"; code=$?; [ $code -le 1 ] || code=126; exit $code'
+# An exit code of `pgbackrest archive-push`.
+ARCHIVED_WITH_OTHER_CONTENT = "45"
 WAL_SEGMENT_BYTES = 16 << 20
 
 
@@ -181,6 +183,18 @@ def serve(*options):
     if not PGDATA.exists():
         create()
     exec_with_backups("postgres", *options)
+
+
+def check_archive_error(wal_file, exit_code):
+    """Fails unless the file that could not be archived is a leftover of a failover.
+
+    Each member has another version of the last segment of a timeline. No restore reads it, because the next
+    timeline has its own copy. But PostgreSQL would retry it forever, and archive no later WAL.
+    """
+    newest = max((timeline_of(file.name) for file in PGDATA.glob("pg_wal/*.history")), default=1)
+    if exit_code != ARCHIVED_WITH_OTHER_CONTENT or timeline_of(wal_file) >= newest:
+        raise RuntimeError(f"cannot archive {wal_file}")
+    log(f"skipped {wal_file}, because its timeline has ended")
 
 
 def monitor():
@@ -380,4 +394,5 @@ def main(*commands):
 
 
 if __name__ == "__main__":
-    main(serve, back_up_forever, check_bucket, monitor, list_backups, check_restore, restore, rehearse)
+    restores = (list_backups, check_restore, restore, rehearse)
+    main(serve, back_up_forever, check_bucket, check_archive_error, monitor, *restores)

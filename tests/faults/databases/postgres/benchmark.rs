@@ -71,6 +71,7 @@ fn random_faults_lose_no_acknowledged_transaction() {
         inject(&mut stack, primary);
         stack.wait_until_replicated();
         stack.assert_nothing_lost();
+        stack.wait_until_archived();
 
         let [by_name, haproxy, direct] = [OBSERVER, "proxy", "db-"].map(|it| stack.interruptions(it, since));
         println!("fault {number}: {name}: name {by_name:.1?}, HAProxy {haproxy:.1?}, direct {direct:.1?}");
@@ -82,6 +83,7 @@ fn random_faults_lose_no_acknowledged_transaction() {
         }
     }
 
+    stack.ok("trigger db-rehearse --wait");
     println!("all {} acknowledged transactions are stored", stack.acknowledged("").len());
     assert!(late.is_empty(), "the name followed the primary late after the faults {late:?}");
 }

@@ -49,6 +49,14 @@ fn primary_returns_from_a_power_cut_as_an_identical_replica() {
         assert_eq!(stack.sql_on(member, "select sum(abalance) from pgbench_accounts").as_ref(), Ok(&total));
     }
 
+    // A member can be left with its own version of an archived segment of the old timeline.
+    let (primary, _) = stack.member("replication_role", "primary");
+    let leftover = "cd $PGDATA/pg_wal; file=$(ls ???????????????????????? | head -1)
+                    echo other | dd of=$file seek=32000 conv=notrunc; touch archive_status/$file.ready";
+    stack.cluster.run_ok(&["exec", &primary, "--", "sh", "-ec", leftover]);
+    stack.wait_until_archived();
+    assert!(stack.ok("logs db --tail 1000").contains("because its timeline has ended"));
+
     let sent = stack.notifications();
     eprintln!("notifications: {sent:#?}");
     assert_eq!(sent.iter().filter(|alert| alert.contains(r#""kind":"failover""#)).count(), 1);

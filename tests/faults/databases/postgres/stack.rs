@@ -173,6 +173,16 @@ impl Stack {
         });
     }
 
+    /// Waits until the primary has archived all its WAL so far.
+    pub fn wait_until_archived(&self) {
+        self.sql("select pg_switch_wal()");
+        until(RECOVERY_TIMEOUT, "the WAL is archived", || {
+            let waiting =
+                self.sql_on("db", "select name from pg_ls_archive_statusdir() where name like '%.ready'")?;
+            if waiting.is_empty() { Ok(()) } else { Err(waiting) }
+        });
+    }
+
     /// Returns each alert of each notification so far as JSON, except for tests and resolutions.
     pub fn notifications(&self) -> Vec<String> {
         let text = fs::read_to_string(self.path("notifications")).expect("the channel was tested");
