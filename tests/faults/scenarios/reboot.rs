@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use faults::cluster::Cluster;
+use faults::services::jobs::SMALL;
 
 /// After a reboot, an agent starts no tasks until the servers have sent its full set of allocations. The
 /// allocations in its local state may have been rescheduled in the meantime.
@@ -30,4 +31,28 @@ fn rebooted_agent_starts_nothing_before_contacting_servers() {
         [0u32; 0],
         "rescheduled allocations must not move back"
     );
+}
+
+/// The fourth reboot in a row delays the start by 30 seconds.
+#[test]
+fn task_that_waits_after_a_reboot_is_not_shown_as_healthy() {
+    let mut cluster = Cluster::new(2, 1);
+    cluster.bootstrap();
+    cluster.run_ok(&["operator", "settings", "set", "node_timeout=2m"]);
+    cluster.deploy(&[format!("name: web\ncommand: sleep\nargs: [1000]\nnode: n1\n{SMALL}")]);
+
+    for attempt in 1..=4 {
+        cluster.wait_job("web", "the task runs", |status| {
+            let task = &status["allocs"][0]["tasks"][0];
+            task["attempt"] == attempt && task["phase"] == "running"
+        });
+        cluster.kill_host(1);
+        cluster.power_on(1);
+        cluster.start_agent(1);
+    }
+
+    cluster.wait_job("web", "the task waits", |status| {
+        let alloc = &status["allocs"][0];
+        alloc["tasks"][0]["phase"] == "waiting" && alloc["healthy"] == false
+    });
 }

@@ -55,6 +55,12 @@ impl State {
             changes.nodes.alloc(node, id);
             return;
         }
+
+        // An agent does not save a successful start, so it reports an earlier state after a reboot. Dropping that
+        // report would leave the allocation healthy until it has started again.
+        if before.state == AllocState::Running && status.tasks.iter().any(is_between_attempts) {
+            status.state = status.state.max(before.state);
+        }
         if self.is_inherited(&before)
             || stamp <= before.reported
             || !before.state.can_transition_to(status.state)
@@ -227,6 +233,10 @@ impl Alloc {
             && results().any(CheckResult::is_overdue)
             && results().all(CheckResult::last_passed)
     }
+}
+
+fn is_between_attempts(task: &TaskStatus) -> bool {
+    task.attempt > 0 && matches!(task.phase, TaskPhase::Stopping | TaskPhase::Waiting | TaskPhase::Backoff(_))
 }
 
 /// Records since when the reported tasks have run and passed their checks. `before` is the record before the report.

@@ -18,6 +18,22 @@ fn observed_state_never_goes_back_and_old_reports_change_nothing() {
 }
 
 #[test]
+fn task_that_waits_after_a_reboot_is_not_healthy_although_its_start_was_never_saved() {
+    for phase in [TaskPhase::Stopping, TaskPhase::Waiting] {
+        let mut world = World::new(1);
+        world.put(job("web", 1));
+        world.settle();
+        let id = world.live("web")[0];
+        world.report(0, status(id, 1, AllocState::Running, TaskPhase::Running, None));
+        assert!(world.alloc(id).is_passing());
+
+        world.report(0, status(id, 2, AllocState::Starting, phase, Some(ExitReason::NodeRebooted)));
+        assert_eq!(world.alloc(id).state, AllocState::Running);
+        assert!(!world.alloc(id).is_passing());
+    }
+}
+
+#[test]
 fn report_from_old_session_is_rejected() {
     let mut world = World::new(1);
     world.put(job("web", 1));
