@@ -30,6 +30,11 @@ pub(crate) fn mark(root: &Path, cgroup: &str) -> Option<u32> {
     Some(hash(task.metadata().ok()?.ino()))
 }
 
+/// Returns whether this process lacks the permission to read the ID of a cgroup.
+pub(crate) fn is_hidden(directory: &Path) -> bool {
+    directory.metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
 /// Returns whether the cgroup with this ID is `directory` or lies below it.
 pub(crate) fn contains(directory: &Path, id: u64) -> bool {
     if directory.metadata().is_ok_and(|own| own.ino() == id) {

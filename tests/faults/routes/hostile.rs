@@ -6,6 +6,8 @@ use std::time::Instant;
 
 use faults::cluster::Cluster;
 use faults::services::jobs::{Driver, SMALL};
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::BindToDevice;
 use support::process::raise_open_file_limit;
 
 use super::{read_until, send, start_pair};
@@ -137,12 +139,14 @@ fn program_on_loopback_gets_no_request_for_the_same_port_of_a_task() {
 
         // This listener never answers.
         let port = cluster.status(&name).expect("the status")["allocs"][0]["ports"]["http"].clone();
-        let _thief =
+        let thief =
             host.netns.within(|| TcpListener::bind(format!("127.0.0.1:{port}"))).expect("a free port");
-        assert_eq!(
-            cluster.curl(0, &["-m", "20", &format!("http://{name}.example.com/")]).as_deref(),
-            Ok("0")
-        );
+        let visit = || cluster.curl(0, &["-m", "20", &format!("http://{name}.example.com/too-large")]);
+        assert_eq!(visit(), Err("413".to_owned()));
+
+        // That page closes its connection, so the ingress must open another.
+        setsockopt(&thief, BindToDevice, &"lo".into()).expect("the interface exists");
+        assert_eq!(visit(), Err("413".to_owned()));
     }
 }
 

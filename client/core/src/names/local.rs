@@ -118,8 +118,12 @@ impl Description {
 
         self.alloc.sources = all_sources(&self.attempts);
         self.alloc.containers.retain(|address| !released.contains(address));
+
+        // Any program can take a port of the node that no process of the allocation holds.
+        let has_process = self.attempts.values().any(|attempt| attempt.addresses().next().is_none());
         for port in self.alloc.ports.values_mut() {
             port.addresses.retain(|address| !released.contains(&address.ip()));
+            port.addresses.retain(|address| has_process || self.alloc.containers.contains(&address.ip()));
         }
     }
 }

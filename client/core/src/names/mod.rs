@@ -59,7 +59,8 @@ impl LocalAlloc {
         }
 
         let cgroups = self.sources.iter().filter_map(|source| match source {
-            Source::Cgroup(path) => Some(path.clone()),
+            // systemd in a container moves itself to this child, and its services to others.
+            Source::Cgroup(path) => Some(path.trim_end_matches("/init.scope").to_owned()),
             Source::Address(_) => None,
         });
         cgroups.collect()

@@ -31,6 +31,7 @@ mod usage;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 pub use delegated::suspends_limits;
@@ -102,6 +103,9 @@ impl Cgroups {
         if let Some(at) = groups.hierarchies.iter().position(is_usable) {
             groups.hierarchies[..=at].rotate_right(1);
             groups.has_primary = true;
+
+            // The ingress process is not root, and looks up the cgroup of a task to verify the owner of its socket.
+            let _ = fs::set_permissions(&groups.hierarchies[0].parent, fs::Permissions::from_mode(0o755));
         }
         groups
     }

@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 
+use nix::net::if_::if_nameindex;
 use rustix::net::AddressFamily;
 use tokio::net::TcpStream;
 
@@ -17,7 +18,7 @@ use crate::{cgroups, netlink};
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const INET_DIAG_CGROUP_ID: u16 = 21;
 const ALL_STATES: [u8; 4] = [0xff; 4];
-const ANY_INTERFACE: [u8; 4] = [0; 4];
+const NO_INTERFACE: u32 = 0;
 const NO_COOKIE: [u8; 8] = [0xff; 8];
 /// The size of `struct inet_diag_msg`, which precedes the attributes.
 const DESCRIPTION_BYTES: usize = 72;
@@ -27,25 +28,37 @@ thread_local! {
     static DIAGNOSTICS: RefCell<Option<OwnedFd>> = const { RefCell::new(None) };
 }
 
-/// Returns whether the other end of `socket` is known to be outside all of `own`, which are paths of cgroups.
-/// Without a path, as under an agent that is not root, the owner is unknown.
+/// Returns whether the other end of `socket` is outside all of `own`, which are paths of cgroups.
+/// Without a readable path, as under an agent that is not root, no socket counts as foreign.
 pub(super) fn is_foreign(socket: &TcpStream, own: &[String]) -> bool {
     if own.is_empty() {
         return false;
     }
 
-    let (Some(id), Some(root)) = (cgroup_of_peer(socket), cgroups::root()) else { return false };
-    !own.iter().any(|path| cgroups::contains(&root.join(path), id))
+    let Some(root) = cgroups::root() else { return false };
+    let (Ok(server), Ok(client)) = (socket.peer_addr(), socket.local_addr()) else { return true };
+
+    match cgroup_of_server(server, client) {
+        Some(id) => {
+            let mut directories = own.iter().map(|path| root.join(path));
+            !directories.any(|directory| cgroups::contains(&directory, id) || cgroups::is_hidden(&directory))
+        }
+        // If the kernel does not describe this end either, it lacks the feature.
+        None => cgroup_of(client, server, NO_INTERFACE).is_some(),
+    }
 }
 
-fn cgroup_of_peer(socket: &TcpStream) -> Option<u64> {
-    let (server, client) = (socket.peer_addr().ok()?, socket.local_addr().ok()?);
-
+fn cgroup_of_server(server: SocketAddr, client: SocketAddr) -> Option<u64> {
     // With `TCP_DEFER_ACCEPT`, the connection has no socket yet. Port 0 matches only the listener.
-    cgroup_of(server, client).or_else(|| cgroup_of(server, SocketAddr::new(client.ip(), 0)))
+    let remotes = [client, SocketAddr::new(client.ip(), 0)];
+    let find_on = |interface| remotes.iter().find_map(|remote| cgroup_of(server, *remote, interface));
+
+    // A socket with `SO_BINDTODEVICE` is found only on its interface.
+    find_on(NO_INTERFACE)
+        .or_else(|| if_nameindex().ok()?.iter().find_map(|interface| find_on(interface.index())))
 }
 
-fn cgroup_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+fn cgroup_of(local: SocketAddr, remote: SocketAddr, interface: u32) -> Option<u64> {
     // The fields of `struct inet_diag_req_v2`.
     let family = if local.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let fields: [&[u8]; 8] = [
@@ -55,7 +68,7 @@ fn cgroup_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
         &remote.port().to_be_bytes(),
         &padded(local.ip()),
         &padded(remote.ip()),
-        &ANY_INTERFACE,
+        &interface.to_ne_bytes(),
         &NO_COOKIE,
     ];
     let request = netlink::message(SOCK_DIAG_BY_FAMILY, 0, &fields.concat());
