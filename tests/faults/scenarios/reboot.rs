@@ -33,6 +33,18 @@ fn rebooted_agent_starts_nothing_before_contacting_servers() {
     );
 }
 
+#[test]
+fn name_of_a_job_means_the_replacement_of_its_lost_allocation() {
+    let mut cluster = Cluster::new(2, 1);
+    cluster.bootstrap();
+    cluster.run_ok(&["node", "cordon", "n0"]);
+    cluster.deploy(&[format!("name: web\ncommand: sleep\nargs: [1000]\n{SMALL}")]);
+    cluster.run_ok(&["node", "uncordon", "n0"]);
+
+    cluster.kill_host(1);
+    cluster.wait_output(&["exec", "web", "--", "sh", "-c", "echo on $MINIJOB_NODE_NAME."], &["on n0."]);
+}
+
 /// The fourth reboot in a row delays the start by 30 seconds.
 #[test]
 fn task_that_waits_after_a_reboot_is_not_shown_as_healthy() {

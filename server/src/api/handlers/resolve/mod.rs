@@ -299,11 +299,15 @@ pub fn has_occupied_slot(alloc: &Alloc) -> bool {
 }
 
 /// Returns the non-terminal allocations of a job that are not on hold. Of a slot with an occupant, returns only
-/// the occupant.
+/// the occupant. A lost allocation is omitted once its slot has another.
 fn live_allocs<'s>(state: &'s State, key: &JobKey) -> Vec<&'s Alloc> {
     let mut live: Vec<&Alloc> =
         state.allocs_of(key).filter(|one| !one.is_terminal() && !one.is_held()).collect();
     let slot = |alloc: &'s Alloc| (&*alloc.group, alloc.index);
+
+    let reachable: BTreeSet<_> = live.iter().copied().filter(|alloc| !alloc.lost).map(slot).collect();
+    live.retain(|alloc| !alloc.lost || !reachable.contains(&slot(alloc)));
+
     let occupied: BTreeSet<_> = live.iter().copied().filter(|alloc| alloc.is_occupant()).map(slot).collect();
     live.retain(|alloc| alloc.is_occupant() || !occupied.contains(&slot(alloc)));
     live
