@@ -82,7 +82,7 @@ fn volumes_by_place(state: &State) -> BTreeMap<(NodeId, String), Vec<Volume>> {
 /// no data is deleted.
 ///
 /// # Errors
-/// `refused` if all bindings are in use.
+/// `refused` if all bindings are in use, or if several slots would give up data on nodes that are up.
 impl Handler for ReleaseVolume {
     async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
         rebind(call, &self.namespace, &self.target, None).await
@@ -124,6 +124,12 @@ async fn rebind(
             && index.is_none_or(|index| index == *own_index);
         is_selected && Some(bound.node) != to && record.occupant_of(own_group, *own_index).is_none()
     });
+    if to.is_none()
+        && let Some(rejection) = state.reject_stranding_release(record, &moved)
+    {
+        return Err(rejection.into());
+    }
+
     let target = if moved.is_empty() { None } else { to };
     if let Some(node) = target {
         check_copied(call, record, &moved, node).await?;

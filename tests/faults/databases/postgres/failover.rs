@@ -129,6 +129,7 @@ fn members_wait_for_an_operator_after_etcd_has_lost_its_data() {
     let (primary, _) = stack.member("replication_role", "primary");
     stack.ok("stop --wait db-etcd");
     stack.ok("stop --wait db");
+    stack.refused("volume release db", "would give up data");
     stack.delete_volumes("db-etcd_etcd", &MEMBER_HOSTS);
 
     stack.ok("start db-etcd");

@@ -317,6 +317,8 @@ impl<'a> Advisor<'a> {
                 format!("{}; {hint}", counts.join(", "))
             }
             ConstraintViolation::StaleData => "find the copy with `minijob volume list`, and delete it with `minijob volume rm`".to_owned(),
+            // Two members of a database would corrupt a shared directory.
+            ConstraintViolation::ForeignData if self.request.spec().primary.is_some() => "add a node".to_owned(),
             ConstraintViolation::ForeignData => "add a node, or set `multi_writer: true` on the volume if several allocations may write to one directory".to_owned(),
             ConstraintViolation::NoValue | ConstraintViolation::SameValue => match self.scale_down_hint() {
                 Some(scale_hint) => format!("add a node with another value, {scale_hint}"),

@@ -573,3 +573,23 @@ fn every_change_that_takes_data_from_a_running_group_is_found() {
     let shared = db(Volume { shared: true, ..at("/srv") });
     assert!(DataSearch::new(&world.state, &shared).warnings()[0].contains("is now `shared`"));
 }
+
+#[test]
+fn only_one_copy_at_a_time_gives_up_data_on_a_node_that_is_up() {
+    let mut world = running(db(3));
+    world.apply(Kind::StopJob { key: key(), purge: false });
+    world.settle_healthy();
+    let is_refused = |world: &World, count: usize| {
+        let record = world.state.jobs.get(&key()).unwrap();
+        world.state.reject_stranding_release(record, &world.state.bound_volumes(record)[..count]).is_some()
+    };
+    assert!(is_refused(&world, 3) && !is_refused(&world, 1));
+
+    assert!(apply_changed(&mut world, release(Some(0))));
+    assert!(is_refused(&world, 1));
+
+    for number in 0..3 {
+        world.lose(world.node(number));
+    }
+    assert!(!is_refused(&world, 2));
+}

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use proto::ids::{JobKey, NodeId};
 use proto::model::{DataId, Group, Volume, data_loss_condition};
+use proto::names::alloc_name;
 use serde::{Deserialize, Serialize};
 
-use super::{Slot, Volumes};
-use crate::state::State;
+use super::{BoundVolume, Slot, Volumes};
 use crate::state::table::for_each_value;
+use crate::state::{JobRecord, Rejection, State};
 
 /// Data on a node that no slot is bound to. The user can delete it with `minijob volume rm`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +110,27 @@ impl State {
         copy.reason == Unbound::Replaced
             && released.contains_key(&copy.slot)
             && of_group.all(|(_, former_node)| *former_node == node)
+    }
+
+    /// Refuses a release that would leave several slots of a group without a binding although their nodes are up.
+    /// None of them could return to its data.
+    #[must_use]
+    pub fn reject_stranding_release(&self, record: &JobRecord, volumes: &[BoundVolume]) -> Option<Rejection> {
+        let stranded = volumes.iter().filter(|bound| self.nodes.is_up(bound.node)).find(|bound| {
+            let earlier = record.volumes.released.iter().map(|(slot, node)| (slot, *node));
+            let mut all = volumes.iter().map(|other| (&other.slot, other.node)).chain(earlier);
+            all.any(|((group, _), node)| {
+                *group == bound.slot.0 && node != bound.node && self.nodes.is_up(node)
+            })
+        })?;
+
+        let (key, (group, index)) = (&record.key, &stranded.slot);
+        let slot = JobKey::new(&key.namespace, alloc_name(&key.name, group, *index));
+        let message = format!("several copies of job `{key}` would give up data on nodes that are up");
+        let hint = format!(
+            "release one at a time, as in `minijob volume release {slot}`, and let it start before the next"
+        );
+        Some(Rejection::refused(message).hint(hint))
     }
 
     /// Returns the nodes on which `spec` would start with an old or incomplete copy of its data.

@@ -230,7 +230,12 @@ impl State {
         }
         if free.is_empty() && !filled.is_empty() {
             let message = format!("the volumes of job `{key}` are in use");
-            let hint = format!("stop the job first with `minijob stop {key}`");
+            let hint =
+                if to.is_none() && record.spec(&filled[0].group).is_some_and(|spec| spec.primary.is_some()) {
+                    "only a member whose node is lost needs a release".to_owned()
+                } else {
+                    format!("stop the job first with `minijob stop {key}`")
+                };
             return Err(Rejection::refused(message).hint(hint));
         }
 
