@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 import yaml
+from patroni.postgresql.config import ConfigHandler
 
 import database
 import dcs
@@ -71,9 +72,30 @@ def join_scope():
     return current
 
 
+def read_configuration():
+    return yaml.safe_load(Path("/recipe/patroni.conf").read_text())
+
+
+def check_configuration():
+    """Refuses the settings that Patroni would drop with a warning, and a bucket that cannot be read."""
+    config = read_configuration()
+    shared, own = config["dynamic"]["postgresql"]["parameters"], config["postgresql"]["parameters"]
+
+    for name, (_, is_valid, _) in ConfigHandler.CMDLINE_OPTIONS.items():
+        if name in own:
+            raise RuntimeError(f"patroni.conf: Patroni reads {name} only from the section `dynamic`")
+        if name in shared and not is_valid(shared[name]):
+            raise RuntimeError(f"patroni.conf: Patroni does not accept `{name}: {shared[name]}`")
+
+    # With -C, PostgreSQL parses its settings and exits.
+    settings = [f"--{name}={value}" for name, value in (shared | own).items()]
+    database.run("postgres", "-C", "port", "-D", "/tmp", "--config_file=/dev/null", *settings)
+    database.check_bucket()
+
+
 def configure(scope):
     """Stores the shared settings in etcd, and returns the path of a file with this member's settings."""
-    config = yaml.safe_load(Path("/recipe/patroni.conf").read_text())
+    config = read_configuration()
     dcs.etcdctl("put", f"/service/{scope}/config", json.dumps(config.pop("dynamic")))
 
     name = f"db-{SLOT}"
@@ -159,6 +181,6 @@ def restore():
 if __name__ == "__main__":
     dcs.write_certificate()
     try:
-        database.main(serve, elect, check_restore, restore)
+        database.main(serve, elect, check_configuration, check_restore, restore)
     except ConnectionError as error:
         sys.exit(str(error))

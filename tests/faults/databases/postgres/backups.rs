@@ -80,6 +80,9 @@ fn bad_input_is_refused_before_a_member_stops() {
     stack.refused("run postgres-ha/db.yml", "cannot read the bucket");
     assert!(now() - since < 60.0, "the error must not wait for a timeout");
 
+    stack.edit("patroni.conf", "shared_buffers", "shared_bufers");
+    stack.refused("run postgres-ha/db.yml", "shared_bufers");
+
     assert_eq!(start_times(), before);
 }
 
