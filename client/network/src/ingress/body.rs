@@ -168,7 +168,7 @@ impl Body for Reply {
             Self::Own(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Self::Forwarded { body, exchange } => {
                 let frame = Pin::new(body).poll_frame(context);
-                // hyper asks for the next frame only when the client has room for this one.
+                // hyper asks for the next frame only when the flow control window is open.
                 stall::set_waiting_for_client(frame.is_ready());
 
                 let counted = |bytes| Bytes::from_owner(Chunk { bytes, _permits: exchange.permits.clone() });
