@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::stream::{self, StreamExt as _};
 use proto::error::Error;
 use proto::ids::AllocId;
-use proto::model::{Auth, ServiceOverlay};
+use proto::model::{Auth, CheckResult, ServiceOverlay};
 use proto::view::ImagePull;
 use proto::wire::v1::agent_response::Kind as Response;
 use proto::wire::v1::{self, AgentRequest, AgentResponse, agent_message, agent_request};
@@ -17,6 +17,7 @@ use super::task_ops::{TaskOps, admit, error_to_wire, not_running, owner_of};
 use super::uplink::Uplink;
 use crate::discovery::lookup::LookupError;
 use crate::drivers::{RefusalKind, Usage};
+use crate::runner::checks::CheckOutcome;
 use crate::runner::tasks::additions;
 use crate::runner::tasks::perform::attempt_id;
 
@@ -74,6 +75,7 @@ async fn handle(ops: &TaskOps, request: AgentRequest) -> Response {
         Some(agent_request::Kind::Usage(_)) => usage(ops, id).await,
         Some(agent_request::Kind::History(query)) => history(ops, query, request.requester).await,
         Some(agent_request::Kind::SetService(request)) => set_service(ops, id, request).await,
+        Some(agent_request::Kind::TryRoleCheck(check)) => try_role_check(ops, id, &check).await,
         Some(agent_request::Kind::Digests(query)) => Ok(digests(ops, query.images).await),
         None => Err(Error::refused("this agent does not support the request").hint("upgrade the agent")),
     };
@@ -102,6 +104,21 @@ async fn signal(ops: &TaskOps, id: AllocId, request: v1::SendSignal) -> Result<R
         Err(error) => Err(Error::unavailable(error.to_string())
             .hint("the signal may have been sent; the agent reconnects to its executor automatically")),
     }
+}
+
+async fn try_role_check(ops: &TaskOps, id: AllocId, check: &[u8]) -> Result<Response, Error> {
+    let check = proto::encoding::decode(check).map_err(|error| Error::invalid(error.to_string()))?;
+    let outcome = ops.manager.try_role_check(id, check).await;
+
+    let failure = match outcome.ok_or_else(|| Error::not_found(format!("allocation {id} has ended")))? {
+        CheckOutcome::Passed => None,
+        CheckOutcome::Failed(output) if !CheckResult::is_timeout(&output) => Some(output),
+        CheckOutcome::Failed(output) | CheckOutcome::Unknown(output) => {
+            return Err(Error::unavailable(output));
+        }
+        CheckOutcome::Starting(output) => return Err(Error::unavailable(output.unwrap_or_default())),
+    };
+    Ok(Response::CheckTried(v1::CheckTried { failure }))
 }
 
 async fn set_service(ops: &TaskOps, id: AllocId, request: v1::SetService) -> Result<Response, Error> {

@@ -122,6 +122,34 @@ fn restart_takes_the_primary_last_and_waits_for_a_bounded_handover() {
 }
 
 #[test]
+fn new_check_is_tried_first_and_then_applied_in_place() {
+    let (cluster, caller) = start(|_| String::new());
+    let mut pooled = caller.open("db:80", |_| true);
+    let file = cluster.file("db.yml");
+    let run_with = |prefix: &str| {
+        let job = database(&cluster, "").replace("-c, '. ", &format!("-c, '{prefix}; . "));
+        std::fs::write(&file, job).expect("writable");
+        cluster.user().run(&["run", &file])
+    };
+
+    for (prefix, reason) in [
+        ("echo typo; exit 1", "no running copy passes it"),
+        ("exit 0", "several copies pass it"),
+        ("exit $((1 - MINIJOB_ALLOC_INDEX))", "a replica passes it"),
+    ] {
+        let output = run_with(prefix);
+        assert!(output.code != 0 && output.stderr.contains(reason), "{output:?}");
+    }
+
+    let mark = cluster.shared_dir().join("checked-$MINIJOB_ALLOC_INDEX");
+    assert_eq!(run_with(&format!("touch {}", mark.display())).code, 0);
+    let mark = cluster.shared_dir().join("checked-0");
+    std::fs::remove_file(&mark).expect("the trial has run");
+    until(LONG_TIMEOUT, "the new check runs", || std::fs::metadata(&mark).map_err(|error| error.to_string()));
+    assert_eq!(pooled.echo(), Ok(()));
+}
+
+#[test]
 fn route_leads_only_to_the_primary() {
     let cluster = Cluster::start_for_names(2);
     cluster.run_ok(&["ingress", "enable", "n0"]);

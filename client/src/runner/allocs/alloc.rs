@@ -58,6 +58,7 @@ pub enum Message {
     Halt,
     /// Apply an in-place update of the spec, which may release a hold.
     Update(Box<Spec>),
+    TryRoleCheck(role::RoleTrial),
     Prepared(Result<(), PrepareFailure>),
     /// The servers confirmed the heartbeat that was sent at this time, which extends the fence deadline.
     Confirmed(BootTime),
@@ -287,6 +288,7 @@ impl Alloc {
                 self.lifecycle_dirty = true;
                 self.apply_events(Vec::new()).await;
             }
+            Message::TryRoleCheck(trial) => self.try_role_check(trial),
             Message::Prepared(result) => self.finish_preparation(result).await,
             Message::Confirmed(sent) => self.renew_fence(sent),
             Message::Release if self.record.released_at.is_some() => {}

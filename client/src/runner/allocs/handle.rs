@@ -7,14 +7,17 @@ use client_core::assignments::{AssignmentUpdate, ForeignClusterError, Position};
 use client_core::task_machine::TaskEvent;
 use proto::error::Error;
 use proto::ids::{AllocId, ClusterEpoch, Revision};
+use proto::model::RoleCheck;
 use proto::time::BootTime;
 use proto::wire::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::one_off::OneOffAlloc;
+use super::role::RoleTrial;
 use super::shutdown::ShutdownReason;
 use super::view::View;
 use crate::drivers::{AttemptId, AttemptInfo};
+use crate::runner::checks::CheckOutcome;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the agent is shutting down")]
@@ -38,6 +41,7 @@ pub(super) enum Message {
     Registration(oneshot::Sender<Registration>),
     Views(oneshot::Sender<BTreeMap<AllocId, View>>),
     Watch(AllocId, oneshot::Sender<Option<watch::Receiver<View>>>),
+    TryRoleCheck(AllocId, RoleTrial),
     StopAll(ShutdownReason, oneshot::Sender<()>),
     StartOneOff(Box<v1::OpenExec>, oneshot::Sender<Result<OneOffAlloc, Error>>),
     OneOffEnded(AllocId),
@@ -128,6 +132,12 @@ impl Handle {
     /// Subscribes to the snapshots of one allocation. Returns `None` if it is not on this node.
     pub async fn watch(&self, id: AllocId) -> Result<Option<watch::Receiver<View>>, AgentStopping> {
         self.call(|reply| Message::Watch(id, reply)).await
+    }
+
+    /// Runs a `primary` check once, without changing the role. Returns `None` if the allocation is not on this node.
+    pub async fn try_role_check(&self, id: AllocId, check: RoleCheck) -> Option<CheckOutcome> {
+        let check = Box::new(check);
+        self.call(|reply| Message::TryRoleCheck(id, RoleTrial { check, reply })).await.ok()
     }
 
     /// Creates the allocation of a one-off task.

@@ -223,6 +223,7 @@ impl Manager {
             Message::Watch(id, reply) => {
                 let _ = reply.send(self.allocs.get(&id).map(alloc_handle::Handle::watch));
             }
+            Message::TryRoleCheck(id, trial) => self.send_to(id, ToAlloc::TryRoleCheck(trial)).await,
             Message::StartOneOff(request, reply) => drop(reply.send(self.start_one_off(*request).await)),
             Message::OneOffEnded(id) => self.remove_one_off(id).await,
             Message::Task(id, event) => self.send_to(AllocId(id.alloc), ToAlloc::Task(id.task, event)).await,

@@ -7,8 +7,9 @@ use std::time::Duration;
 use client_core::names::local::Claim;
 use client_core::role::checked_task;
 use futures::future::BoxFuture;
-use proto::model::{CheckResult, ReplicationRole};
+use proto::model::{CheckResult, ReplicationRole, RoleCheck};
 use proto::time::BootTime;
+use tokio::sync::oneshot;
 
 use super::alloc::Alloc;
 use super::health::address;
@@ -27,6 +28,13 @@ pub(super) struct RoleWatch {
     confirmed_until: BootTime,
 }
 
+/// A check that a new version would apply, and the receiver of its outcome.
+#[derive(Debug)]
+pub struct RoleTrial {
+    pub(super) check: Box<RoleCheck>,
+    pub(super) reply: oneshot::Sender<CheckOutcome>,
+}
+
 /// Waits for the start time and the outcome of the next check. Never completes without a check. Cancel safe.
 pub(super) async fn next(watch: &mut Option<RoleWatch>) -> (BootTime, CheckOutcome) {
     match watch {
@@ -38,14 +46,16 @@ pub(super) async fn next(watch: &mut Option<RoleWatch>) -> (BootTime, CheckOutco
 impl Alloc {
     /// Starts the check when its task has a new process, and stops it when that process has exited.
     pub(super) fn sync_role_check(&mut self) {
-        let wanted = checked_task(&self.spec.group, &self.record.tasks).map(|task| task.attempt);
-        if wanted == self.role_watch.as_ref().map(|watch| watch.target.id.attempt) {
+        let attempt = checked_task(&self.spec.group, &self.record.tasks).map(|task| task.attempt);
+        let wanted = self.spec.group.primary.as_ref().map(|check| &check.task).zip(attempt);
+        let watched = self.role_watch.as_ref().map(|watch| (&watch.target.id.task, watch.target.id.attempt));
+        if wanted == watched {
             return;
         }
 
         self.role_watch = None;
         if let Some(check) = &self.spec.group.primary
-            && wanted.is_some()
+            && attempt.is_some()
         {
             let now = self.shared.clock.boot();
             self.schedule_role_check(Arc::new(self.check_target(&check.task)), now, now);
@@ -64,6 +74,30 @@ impl Alloc {
             shared.check_runner.run_once(&probed, &check.to_check(), address).await
         });
         self.role_watch = Some(RoleWatch { target, next: next.into(), confirmed_until });
+    }
+
+    pub(super) fn try_role_check(&self, RoleTrial { check, reply }: RoleTrial) {
+        let obstacle = match &check.port {
+            _ if self.record.tasks.get(&check.task).is_none_or(|task| task.pid == 0) => {
+                Some(format!("task `{}` does not run", check.task))
+            }
+            Some(port) if !self.spec.ports.contains_key(port) => Some(format!("it has no port `{port}`")),
+            _ => None,
+        };
+        if let Some(obstacle) = obstacle {
+            // The server may have stopped waiting.
+            reply.send(CheckOutcome::Failed(obstacle)).ok();
+            return;
+        }
+
+        let target = self.check_target(&check.task);
+        let address =
+            check.port.as_ref().and_then(|port| address(&self.shared, &self.spec, &target.id, port));
+        let runner = self.shared.check_runner.clone();
+        tokio::spawn(async move {
+            let (_, outcome) = runner.run_once(&target, &check.to_check(), address).await;
+            reply.send(outcome).ok();
+        });
     }
 
     pub(super) async fn handle_role_result(&mut self, started_at: BootTime, outcome: CheckOutcome) {

@@ -44,6 +44,7 @@ pub use allocs::plan::{
     RunnerUp, SlotRange,
 };
 pub use allocs::record::{Alloc, MIN_HEALTHY_TIME};
+pub use allocs::role_trial::{RoleTrial, TrialResult};
 pub use allocs::roles::{ELECTION_TIME, Failover, RoleFault, RoleProblem, Roles};
 pub use allocs::touched::{Touched, Touches};
 pub use allocs::unknown::{Orphan, RECONNECT_TIME, RESTORE_GRACE_PERIOD, SlotHold, UnknownAlloc};

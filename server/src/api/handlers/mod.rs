@@ -33,6 +33,7 @@ mod rebalance;
 mod registries;
 mod replacement;
 mod resolve;
+mod role_checks;
 mod runs;
 mod secrets;
 mod servers;

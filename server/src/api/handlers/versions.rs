@@ -86,6 +86,7 @@ impl Handler for RevertJob {
         }
         if let Some(target) = self.version.map_or_else(|| record.revert_target(), |to| record.version(to)) {
             check_priority(call.caller, &target.job)?;
+            super::role_checks::try_new(call, &target.job).await?;
         }
         change(call, key, |key| Kind::RevertJob { key, to: self.version }).await
     }

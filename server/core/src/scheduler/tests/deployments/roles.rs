@@ -4,6 +4,7 @@ use proto::model::{Probe, ReplicationRole, RoleCheck};
 
 use super::*;
 use crate::scheduler::{RestoreRequest, plan_restore};
+use crate::state::TrialResult;
 
 fn script(name: &str) -> Probe {
     Probe::Script(vec![name.into()])
@@ -78,7 +79,7 @@ fn unhealthy_primary_does_not_block_its_fix() {
 #[test]
 fn version_without_a_primary_fails() {
     let mut cluster = Cluster::new(3, database("old"));
-    cluster.put(checked_by("wrong", database("old")));
+    cluster.put(checked_by("wrong", database("new")));
     cluster.run(150);
     assert_eq!(cluster.status(2), DeploymentStatus::RolledBack);
     assert!(
@@ -96,6 +97,50 @@ fn version_without_a_primary_fails() {
     assert!(
         cluster.record().current().deployment.failure().is_some_and(|it| it.message.contains("no primary"))
     );
+}
+
+impl Cluster {
+    /// Returns the refusal of `job`, given whether its check passes on the primary and on the replicas.
+    fn refusal_of(&self, job: &Job, on_primary: bool, on_replicas: bool) -> String {
+        let state = &self.world.state;
+        let [trial] = &state.role_trials(job)[..] else { panic!("one group has a new check") };
+
+        let passes = |id| if self.primaries.last() == Some(&id) { on_primary } else { on_replicas };
+        let result = |id| if passes(id) { TrialResult::Passed } else { TrialResult::Failed("404".into()) };
+        let results: Vec<TrialResult> = trial.copies.iter().map(|(id, _)| result(*id)).collect();
+        state.reject_role_check(trial, &results).map(|rejection| rejection.message).unwrap_or_default()
+    }
+}
+
+#[test]
+fn new_check_must_pass_on_exactly_the_primary() {
+    let cluster = Cluster::new(3, database("old"));
+    assert!(cluster.world.state.role_trials(&database("new")).is_empty());
+
+    let changed = checked_by("other", database("new"));
+    assert_eq!(cluster.refusal_of(&changed, true, false), "");
+    assert!(cluster.refusal_of(&changed, false, false).contains("no running copy passes it (web.0 on"));
+    assert!(cluster.refusal_of(&changed, true, true).contains("several copies"));
+
+    let pair = Cluster::new(3, with(database("old"), |group| group.count = 2));
+    assert!(pair.refusal_of(&changed, false, true).contains("a replica passes it"));
+}
+
+#[test]
+fn added_or_corrected_check_replaces_no_copy() {
+    let mut cluster = Cluster::new(3, volume(web("old", 3)));
+    let copies = cluster.ids();
+    assert!(cluster.refusal_of(&database("new"), true, false).contains("before their roles are known"));
+    assert_eq!(cluster.refusal_of(&database("old"), true, false), "");
+
+    cluster.put(checked_by("wrong", database("old")));
+    cluster.run(5);
+    assert_eq!(cluster.refusal_of(&database("new"), false, false), "", "there is no primary to lose");
+
+    cluster.put(database("old"));
+    cluster.run(5);
+    assert!(cluster.world.state.primary_of(cluster.record(), "web").is_some());
+    assert_eq!(cluster.ids(), copies);
 }
 
 #[test]

@@ -55,17 +55,9 @@ impl State {
 /// Returns the group's spec version in `older`, if its allocations can be updated to `job` in place.
 fn compatible(older: &VersionRecord, job: &Job, name: &str) -> Option<JobVersion> {
     let (old, new) = (older.job.groups.get(name)?, job.groups.get(name)?);
-    let is_risky = adds_probe(old, new) || changes_role_probe(old, new) || moves_service(job, name, old, new);
+    let is_risky = adds_probe(old, new) || moves_service(job, name, old, new);
     let is_in_place = older.job.meta == job.meta && old.can_update_in_place(new) && !is_risky;
     older.spec_version.get(name).copied().filter(|_| is_in_place)
-}
-
-/// A wrong `primary` check leaves the group without a primary, so its change needs a deployment that can roll back.
-fn changes_role_probe(old: &Group, new: &Group) -> bool {
-    match (&old.primary, &new.primary) {
-        (Some(old), Some(new)) => !old.has_same_probe(new),
-        (old, new) => old != new,
-    }
 }
 
 /// Returns whether `new` replaces a registration of `old` with a different one. A registry may refuse that one,
