@@ -593,3 +593,23 @@ fn only_one_copy_at_a_time_gives_up_data_on_a_node_that_is_up() {
     }
     assert!(!is_refused(&world, 2));
 }
+
+#[test]
+fn released_slots_return_to_their_own_data_with_their_nodes() {
+    let mut world = running(db(3));
+    let bindings = |world: &World| {
+        let record = world.state.jobs.get(&key()).unwrap();
+        [0, 1, 2].map(|index| record.volumes.get("db", index))
+    };
+    let before = bindings(&world);
+
+    (0..3).for_each(|number| world.lose(world.node(number)));
+    world.settle();
+    assert!(apply_changed(&mut world, release(None)));
+
+    (0..3).for_each(|number| world.register(number, Vec::new()));
+    (0..4).for_each(|_| world.settle_healthy());
+    world.check();
+    assert_eq!(bindings(&world), before);
+    assert_eq!(world.live("db").into_iter().filter(|id| world.alloc(*id).is_active()).count(), 3);
+}

@@ -112,6 +112,24 @@ impl State {
             && of_group.all(|(_, former_node)| *former_node == node)
     }
 
+    /// Returns the released slots that have their data on `node` and no other node yet, but may not return to it.
+    pub(super) fn stranded_on(&self, node: NodeId) -> BTreeSet<(JobKey, Slot)> {
+        let is_waiting = |copy: &UnboundVolume| {
+            let (group, index) = &copy.slot;
+            self.jobs.get(&copy.job).is_some_and(|record| {
+                record.volumes.released.get(&copy.slot) == Some(&node)
+                    && self.occupant(record, group, *index).is_none_or(|occupant| occupant.node == node)
+                    && record.active_transfer().is_none()
+            })
+        };
+
+        let copies = self.volumes.all_unbound().filter(|(_, holder, copy)| {
+            *holder == node && copy.reason == Unbound::Replaced && copy.tag.is_none()
+        });
+        let stranded = copies.filter(|(.., copy)| is_waiting(copy) && !self.may_return_to(copy, node));
+        stranded.map(|(.., copy)| (copy.job.clone(), copy.slot.clone())).collect()
+    }
+
     /// Refuses a release that would leave several slots of a group without a binding although their nodes are up.
     /// None of them could return to its data.
     #[must_use]

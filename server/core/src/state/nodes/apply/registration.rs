@@ -70,6 +70,7 @@ impl State {
         }
         self.sync_orphans(id, changes);
         self.stop_held_starts(id, changes);
+        self.rebind_stranded_slots(id, changes);
         self.sync_shutdown_drain(id, changes);
         self.sync_maintenance(id);
         changes.nodes.node(id);

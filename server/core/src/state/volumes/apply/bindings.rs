@@ -122,6 +122,24 @@ impl State {
         }
     }
 
+    /// Undoes the release of the slots whose node has returned before they found another one. The scheduler cannot
+    /// return several slots of a group to their data, because it does not tell them apart.
+    pub(in crate::state) fn rebind_stranded_slots(&mut self, node: NodeId, changes: &mut Changes) {
+        for (key, (group, index)) in self.stranded_on(node) {
+            let Some(record) = self.jobs.get_mut(&key) else { continue };
+            record.volumes.bind(&group, index, node, []);
+            self.claim_volumes(&key, node);
+            changes.jobs.insert(key.clone());
+
+            let slot = alloc_name(&key.name, &group, index);
+            let text = format!(
+                "{slot} is bound to {} again, which has returned with its data",
+                self.node_name(node)
+            );
+            self.record(changes, EventDraft::warning(EventKind::DataMoved, Subject::job(&key), text));
+        }
+    }
+
     /// Rejects a job that names a Docker volume of another namespace. Docker has one set of names per node, so the
     /// job would keep that volume from moving to its node. Only an operator can share a volume, as an external one.
     pub(in crate::state) fn reject_foreign_volume(&self, job: &Job) -> Option<Rejection> {
