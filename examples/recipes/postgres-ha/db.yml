@@ -1,9 +1,10 @@
 # PostgreSQL on three nodes, with automatic failover and continuous backups: minijob run db.yml
 # Clients connect to db:5432 as `postgres`, with the secret db-password. db-replicas:5432 is read-only.
 jobs:
-  # A deployment of the database waits for this job, so a wrong bucket or setting stops nothing.
+  # A deployment of the database waits for this job, so a wrong bucket, secret or setting stops nothing.
   - name: db-check-bucket
     type: batch
+    rerun: true
     # Build the Dockerfile on every node, or push it to your registry and name it here and in restore.yml.
     image: &image localhost/postgres-ha:17
     args: [python3, /recipe/member.py, check-configuration]

@@ -77,7 +77,7 @@ def read_configuration():
 
 
 def check_configuration():
-    """Refuses the settings that Patroni would drop with a warning, and a bucket that cannot be read."""
+    """Refuses the settings that Patroni would drop with a warning, and a wrong bucket or password."""
     config = read_configuration()
     shared, own = config["dynamic"]["postgresql"]["parameters"], config["postgresql"]["parameters"]
 
@@ -90,7 +90,7 @@ def check_configuration():
     # With -C, PostgreSQL parses its settings and exits.
     settings = [f"--{name}={value}" for name, value in (shared | own).items()]
     database.run("postgres", "-C", "port", "-D", "/tmp", "--config_file=/dev/null", *settings)
-    database.check_bucket()
+    database.check_settings()
 
 
 def configure(scope):

@@ -73,8 +73,24 @@ def read_stanza():
     return stanza
 
 
-def check_bucket():
+def check_password(role, variable, secret):
+    """Refuses a secret that the running database does not accept. Returns whether the database has answered."""
+    login = ["psql", "-Xc", "", f"host=db user={role} dbname=postgres connect_timeout=3"]
+    environment = os.environ | {"PGPASSWORD": os.environ[variable]}
+    result = subprocess.run(login, env=environment, capture_output=True, text=True)
+    if "password authentication failed" in result.stderr:
+        raise RuntimeError(
+            f"the secret {secret} is not the password of the role {role}; "
+            "change the password with ALTER ROLE first, and then set the secret"
+        )
+    return result.returncode == 0
+
+
+def check_settings():
     read_stanza()
+    has_answered = check_password("postgres", "PGPASSWORD", "db-password")
+    if has_answered and "REPLICATION_PASSWORD" in os.environ:
+        check_password("replicator", "REPLICATION_PASSWORD", "db-replication")
 
 
 def start_privately(directory):
@@ -395,4 +411,4 @@ def main(*commands):
 
 if __name__ == "__main__":
     restores = (list_backups, check_restore, restore, rehearse)
-    main(serve, back_up_forever, check_bucket, check_archive_error, monitor, *restores)
+    main(serve, back_up_forever, check_settings, check_archive_error, monitor, *restores)

@@ -1,12 +1,13 @@
 # One PostgreSQL server with continuous backups: minijob run db.yml
 # Clients connect to db:5432 as `postgres`, with the secret db-password.
 jobs:
-  # A deployment of the database waits for this job, so a wrong bucket stops nothing.
+  # A deployment of the database waits for this job, so a wrong bucket or secret stops nothing.
   - name: db-check-bucket
     type: batch
+    rerun: true
     # Build the Dockerfile on every node, or push it to your registry and name it here and in restore.yml.
     image: &image localhost/postgres:17
-    args: [python3, /recipe/database.py, check-bucket]
+    args: [python3, /recipe/database.py, check-settings]
     restart: {attempts: 0}
     reschedule: {attempts: 0}
     env: &env

@@ -69,7 +69,8 @@ pub struct Group {
     pub volumes: BTreeMap<String, Volume>,
     /// Docker networks that the containers may join, by their name in the job.
     pub networks: BTreeMap<String, super::NamedNetwork>,
-    /// Whether a batch group runs again each time the job is submitted, even if nothing has changed.
+    /// Whether a batch group runs again each time the job is submitted, even if nothing has changed, and each
+    /// time one of its secrets gets a new value.
     pub rerun: bool,
     /// The time limit for a batch allocation, after which it is stopped and fails with `timeout`. `None`
     /// means no limit.

@@ -31,7 +31,7 @@ keys!(GROUP_KEYS: Level::Group => Group {
     migrate(manual): Section(Level::Migrate), "How allocations are migrated off a draining node";
     volumes: files::volumes(), "Volumes that the tasks can mount, by name";
     networks: networks::networks(), "Docker networks that containers can join, by name";
-    rerun: boolean(), "Run a completed batch group again each time the job is submitted";
+    rerun: boolean(), "Run a completed batch group again each time the job is submitted or one of its secrets changes";
     max_run: duration().or_none(),
         "For batch jobs, the time after which an allocation is stopped and marked failed (default: `none`)";
     ..placement::PLACEMENT_KEYS;

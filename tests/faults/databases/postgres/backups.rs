@@ -74,6 +74,16 @@ fn bad_input_is_refused_before_a_member_stops() {
 
     stack.refused("volume import db.1 --replace", "is replicated");
 
+    let password = stack.ok("secret get db-replication");
+    for (secret, correct, reason) in [
+        ("s3-key", "minioadmin", "cannot read the bucket"),
+        ("db-replication", password.trim(), "is not the password of the role replicator"),
+    ] {
+        let output = stack.set_secret(secret, "mistyped");
+        assert!(output.code != 0 && output.stderr.contains(reason), "{output:?}");
+        assert_eq!(stack.set_secret(secret, correct).code, 0);
+    }
+
     stack.edit("pgbackrest.conf", "bucket=backups", "bucket=misspelled");
     stack.refused(&format!("{RESTORE_HA} latest"), "cannot read the bucket");
     let since = now();

@@ -3,6 +3,7 @@
 use support::command::run_with_stdin;
 
 use super::stack::{MEMBER_HOSTS, Stack};
+use super::writers::{OBSERVER, now};
 
 #[test]
 #[ignore = "two minutes: tests/run --long databases"]
@@ -28,4 +29,27 @@ fn single_server_becomes_replicated_and_loads_a_dump() {
     assert!(stack.ok("exec db.0 -- patronictl reinit db db-2 --force --wait").contains("Success"));
     stack.wait_until_replicated();
     assert_eq!(stack.sql_on("db-2 -d shop", "table orders").as_deref(), Ok("teapot"));
+}
+
+#[test]
+#[ignore = "three minutes: tests/run --long databases"]
+fn passwords_change_with_one_switchover() {
+    let stack = Stack::prepare("postgres-ha", &MEMBER_HOSTS);
+    stack.ok("run postgres-ha/db.yml");
+    stack.start_writers();
+    let since = now();
+
+    // The writers log in as `postgres`, so they get their new password from the same command.
+    stack.sql("alter role replicator password 'second'; alter role postgres password 'second'");
+    std::fs::write(stack.cluster.net.dir().join("new"), "second").expect("writable");
+    stack.ok("stop --wait writer");
+    stack.ok("secret set --detach db-password=@new db-replication=@new db-api=@new");
+    stack.ok("start writer");
+    stack.wait_for_write(OBSERVER);
+    let resumed = now();
+
+    stack.cluster.wait_output(&["status", "db"], &["successful"]);
+    let pauses = stack.interruptions(OBSERVER, resumed);
+    eprintln!("interruptions in seconds: {pauses:.1?}, {} s", resumed - since);
+    assert!(pauses.len() <= 1 && pauses.iter().sum::<f64>() < 10.0, "the primary has not handed over");
 }

@@ -61,8 +61,7 @@ impl Stack {
             steps.lines().find(|line| line.contains("--generate")).expect("a step for the secrets");
         stack.ok(generate.trim().trim_start_matches("minijob "));
         for name in ["s3-key-id", "s3-key"] {
-            let command = stack.cluster.user().command(&["secret", "set", name]);
-            assert_eq!(run_with_stdin(command, "minioadmin").code, 0);
+            assert_eq!(stack.set_secret(name, "minioadmin").code, 0);
         }
 
         let record = format!("{{ cat; echo; }} >>{}", stack.path("notifications").display());
@@ -110,6 +109,10 @@ impl Stack {
         eprintln!("minijob {line}");
         let mut command = self.cluster.user().command(&Vec::from_iter(line.split(' ')));
         command.current_dir(self.cluster.net.dir()).output().expect("it runs").into()
+    }
+
+    pub fn set_secret(&self, name: &str, value: &str) -> CommandOutput {
+        run_with_stdin(self.cluster.user().command(&["secret", "set", name]), value)
     }
 
     #[track_caller]

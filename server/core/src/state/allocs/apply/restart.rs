@@ -7,8 +7,9 @@ use super::plans::subject_of;
 use crate::state::apply::ApplyResult;
 use crate::state::history::events::EventDraft;
 use crate::state::jobs::apply::versions::{job_has_runs, job_stopped};
+use crate::state::secrets::pins;
 use crate::state::table::retain;
-use crate::state::{Alloc, Changes, GroupState, Rejection, Restarting, State, steps};
+use crate::state::{Alloc, Changes, GroupState, JobRecord, Rejection, Restarting, State, steps};
 
 impl State {
     /// Restarts an allocation. An active allocation is asked to stop, and a lost one is given up. For a terminal one the slot is
@@ -95,28 +96,57 @@ impl State {
         for (name, spec) in &job.groups {
             let reopens_done = !spec.kind.is_batch() || spec.rerun;
             let reopens_failed = reopens_done || (steps.contains(name.as_str()) && !spec.runs_at_most_once());
-            let has_ended = |group: &GroupState| {
-                (reopens_done && !group.done.is_empty())
-                    || (reopens_failed && group.failed.values().any(|slot| slot.due.is_none()))
-            };
-            if !self.jobs.get(key).and_then(|record| record.group(name)).is_some_and(has_ended) {
-                continue;
+            if reopens_failed && self.reopen_group(key, name, reopens_done, changes) {
+                let event = restart_event(key, name, "the job was submitted");
+                self.record(changes, event.reason(Reason::Submitted));
             }
-            let Some(record) = self.jobs.get_mut(key) else { return };
-            record.completion_recorded = false;
-            let group = record.groups.entry(name.clone()).or_default();
-            retain(&mut group.failed, |_, slot| slot.due.is_some());
-            if reopens_done {
-                group.done.clear();
-            }
-            self.invalidate_steps(key);
-            changes.jobs.insert(key.clone());
-            let shown = proto::names::group_name(&key.name, name);
-            let text = format!("starting {shown} again because the job was submitted");
-            let subject = Subject { group: Some(name.clone()), ..Subject::job(key) };
-            let event = EventDraft::info(EventKind::AllocRestarted, subject, text);
-            self.record(changes, event.reason(Reason::Submitted));
         }
+    }
+
+    /// Runs the ended `rerun` groups of a job again if they use a secret that has a new value. A service that depends on
+    /// such a group then gets the value only after the group has succeeded with it.
+    pub(in crate::state) fn rerun_for_secret(
+        &mut self,
+        record: &JobRecord,
+        secret: &str,
+        changes: &mut Changes,
+    ) {
+        if record.stopped {
+            return;
+        }
+
+        for (name, spec) in &record.current().job.groups {
+            let uses_secret = pins(spec).contains_key(secret);
+            if spec.rerun && uses_secret && self.reopen_group(&record.key, name, true, changes) {
+                self.record(
+                    changes,
+                    restart_event(&record.key, name, &format!("secret {secret} has changed")),
+                );
+            }
+        }
+    }
+
+    /// Reopens the slots that have failed for good, and with `reopens_done` the completed ones. Returns whether there
+    /// were any.
+    fn reopen_group(&mut self, key: &JobKey, name: &str, reopens_done: bool, changes: &mut Changes) -> bool {
+        let has_ended = |group: &GroupState| {
+            (reopens_done && !group.done.is_empty()) || group.failed.values().any(|slot| slot.due.is_none())
+        };
+        if !self.jobs.get(key).and_then(|record| record.group(name)).is_some_and(has_ended) {
+            return false;
+        }
+
+        let Some(record) = self.jobs.get_mut(key) else { return false };
+        record.completion_recorded = false;
+        let group = record.groups.entry(name.to_owned()).or_default();
+        retain(&mut group.failed, |_, slot| slot.due.is_some());
+        if reopens_done {
+            group.done.clear();
+        }
+
+        self.invalidate_steps(key);
+        changes.jobs.insert(key.clone());
+        true
     }
 
     /// Marks the slot for a restart if the allocation stopped for a user or template restart. Returns whether
@@ -135,4 +165,10 @@ impl State {
         state.restarts.insert(alloc.index, Restarting { last: alloc.id, node: alloc.node });
         true
     }
+}
+
+fn restart_event(key: &JobKey, group: &str, cause: &str) -> EventDraft {
+    let text = format!("starting {} again because {cause}", proto::names::group_name(&key.name, group));
+    let subject = Subject { group: Some(group.to_owned()), ..Subject::job(key) };
+    EventDraft::info(EventKind::AllocRestarted, subject, text)
 }
