@@ -81,6 +81,12 @@ pub struct GroupEntry {
     pub service_names: BTreeSet<String>,
     /// The group's `allow_from`, for templates. For a connection, the destination node decides.
     pub allow_from: BTreeSet<String>,
+    /// The names of the ports to which the group's routes lead.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub routed_ports: BTreeSet<String>,
+    /// The ports in the `forward_auth` of the group's routes.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub auth_ports: BTreeSet<u16>,
     /// The allocations that have neither ended nor been lost and replaced. Empty for a batch group.
     pub copies: BTreeMap<AllocId, CopyEntry>,
 }
@@ -120,7 +126,7 @@ pub struct ServiceEntry {
 }
 
 /// A registered node that has not been revoked.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEntry {
     pub name: String,
     /// A host name or an IP address.
@@ -132,6 +138,11 @@ pub struct NodeEntry {
     /// The hash of the public key in the node's newest certificate. `None` if the servers have no record of it.
     #[serde(default)]
     pub key: Option<[u8; 32]>,
+    /// The jobs that are placed on the node, or have a one-off task on it. The node may connect only as one of them.
+    #[serde(default)]
+    pub jobs: BTreeSet<JobKey>,
+    #[serde(default)]
+    pub is_ingress: bool,
 }
 
 /// A change of the catalog. Its size does not depend on the number of groups.

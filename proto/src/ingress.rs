@@ -18,6 +18,8 @@ use crate::model::{Route, RouteTls};
 pub struct Config {
     /// The clients whose `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
+    /// The load balancers whose connections must begin with a header of the PROXY protocol.
+    pub proxy_protocol: Vec<IpNet>,
     pub access_log: bool,
     /// The thumbprint of the ACME account's key, from which the answer to every HTTP-01 challenge follows.
     pub thumbprint: Option<String>,

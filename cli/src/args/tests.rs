@@ -45,7 +45,7 @@ signal j --signal HUP           | JOB
 service list                    | JOB --stale
 service set j                   | JOB --tag --meta
 ingress status                  | JOB --stale
-ingress enable n                | JOB --email --acme-directory --acme-ca-file --trusted-proxies --access-log --ui
+ingress enable n                | JOB --email --acme-directory --acme-ca-file --trusted-proxies --proxy-protocol --access-log --ui
 ingress disable n               | JOB
 ingress retry j                 | JOB
 secret set s                    | JOB FOLLOW --from-file --no-rollback --generate

@@ -42,6 +42,9 @@ pub struct Settings {
     pub binary: String,
     /// Makes the process an ingress process, which serves routes instead of service names.
     pub ingress: Option<IngressAddresses>,
+    /// The ports of the TCP routes, on the address of HTTP. The process cannot bind more once it has dropped root.
+    #[serde(default)]
+    pub tcp_ports: BTreeSet<u16>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,7 +73,7 @@ pub enum Request {
     Alloc(AllocId, Box<Description>),
     /// Removes all allocations except these.
     Retain(BTreeSet<AllocId>),
-    /// The node's key and certificate, and the trusted CAs, in PEM.
+    /// The node's key and certificate, and the trusted CAs, in PEM. An ingress process gets only a delegated key.
     Credentials {
         identity: Value,
         trust: String,
@@ -85,6 +88,8 @@ pub enum Request {
     ShareSockets,
     /// The successor accepts connections now.
     Retire,
+    /// The agent has a session with the servers, so the catalog is up to date. It repeats this every second.
+    InSession,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +135,7 @@ impl Settings {
                 arguments.push(https.to_string().into());
             }
         }
+        arguments.extend(self.tcp_ports.iter().map(|port| port.to_string().into()));
         arguments
     }
 
@@ -143,9 +149,11 @@ impl Settings {
         let port = next()?.parse().ok()?;
         let binary = next()?;
 
-        let mut address = || next()?.parse().ok();
-        let ingress = address().map(|http| IngressAddresses { http, https: address() });
-        Some(Self { data_dir, node, port, binary, ingress })
+        let rest: Vec<String> = std::iter::from_fn(next).collect();
+        let mut addresses = rest.iter().filter_map(|text| text.parse().ok());
+        let ingress = addresses.next().map(|http| IngressAddresses { http, https: addresses.next() });
+        let tcp_ports = rest.iter().filter_map(|text| text.parse().ok()).collect();
+        Some(Self { data_dir, node, port, binary, ingress, tcp_ports })
     }
 
     /// Returns [`NETWORK`] or [`INGRESS`].
@@ -214,8 +222,14 @@ mod tests {
     #[test]
     fn only_the_arguments_of_a_network_process_are_settings() {
         let ingress = Some(IngressAddresses { http: "[::]:80".parse().unwrap(), https: None });
-        let settings =
-            Settings { data_dir: "/a b".into(), node: NodeId(7), port: 0, binary: "1 2".into(), ingress };
+        let settings = Settings {
+            data_dir: "/a b".into(),
+            node: NodeId(7),
+            port: 0,
+            binary: "1 2".into(),
+            ingress,
+            tcp_ports: [22, 25].into(),
+        };
         let mut arguments = settings.to_arguments();
         assert_eq!(Settings::from_arguments(arguments.clone().into_iter()), Some(settings));
         arguments[0] = "run".into();

@@ -4,12 +4,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use client_core::names::{CopyStatus, CopyStatuses, LocalAlloc};
+use parking_lot::Mutex;
 use proto::catalog::{Catalog, Change, GroupKey};
 use proto::ids::{AllocId, NodeId};
 use proto::ingress::TrafficReport;
 use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The agent confirms the catalog every second.
+const CONFIRMATION_VALIDITY: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub struct Tables {
@@ -24,6 +30,8 @@ pub struct Tables {
     /// Messages by the name of their problem. The agent reports them as node conditions.
     pub problems: watch::Sender<BTreeMap<String, String>>,
     pub traffic: UnreportedTraffic,
+    /// The last time at which the agent has reported a session with the servers.
+    confirmed_at: Mutex<Option<Instant>>,
 }
 
 /// Adds up the traffic of routes until it is passed on. Clones share it.
@@ -56,6 +64,7 @@ impl Tables {
             installed: watch::Sender::default(),
             problems: watch::Sender::default(),
             traffic: UnreportedTraffic::default(),
+            confirmed_at: Mutex::default(),
         }
     }
 
@@ -73,6 +82,15 @@ impl Tables {
             }
         });
         self.changed_groups.send_modify(|groups| groups.extend(changed));
+    }
+
+    pub(crate) fn confirm_catalog(&self) {
+        *self.confirmed_at.lock() = Some(Instant::now());
+    }
+
+    /// Returns whether this node still gets the changes of the catalog.
+    pub(crate) fn is_catalog_current(&self) -> bool {
+        self.confirmed_at.lock().is_some_and(|at| at.elapsed() < CONFIRMATION_VALIDITY)
     }
 
     pub(crate) fn ready_allocs(&self) -> BTreeSet<AllocId> {

@@ -1,6 +1,7 @@
 //! Runs the ingress process while the servers enable it on this node, and publishes its status as a node attribute.
 
 use std::convert::Infallible;
+use std::net::SocketAddr;
 
 use network::control::Settings;
 use proto::model::NodeIdentity;
@@ -10,8 +11,10 @@ use super::names::NodeState;
 use crate::names::catalog::SharedCatalog;
 use crate::names::{Status, Supervisor, end_processes};
 
+pub(super) const ATTRIBUTES: [&str; 3] =
+    [NodeIdentity::INGRESS_ADDRESSES, NodeIdentity::INGRESS_PORTS, NodeIdentity::INGRESS_ERROR];
 /// An ingress node has one of these attributes.
-pub(super) const ATTRIBUTES: [&str; 2] = [NodeIdentity::INGRESS_PORTS, NodeIdentity::INGRESS_ERROR];
+const STATUS_ATTRIBUTES: [&str; 2] = [NodeIdentity::INGRESS_PORTS, NodeIdentity::INGRESS_ERROR];
 
 /// Runs until the future is dropped, which leaves the process running. Drops `starting` once the attributes are set.
 pub(super) async fn run(
@@ -42,7 +45,11 @@ pub(super) async fn run(
         let mut status = supervisor.status();
         let publish = async {
             while status.changed().await.is_ok() {
-                node.set_attribute(&ATTRIBUTES, status.borrow_and_update().clone().map(attribute));
+                let addresses =
+                    Vec::from_iter(addresses(&settings).map(|address| address.to_string())).join(",");
+                let name = NodeIdentity::INGRESS_ADDRESSES;
+                node.set_attribute(&[name], Some((name, addresses)));
+                node.set_attribute(&STATUS_ATTRIBUTES, status.borrow_and_update().clone().map(attribute));
                 drop(starting.take());
             }
         };
@@ -57,11 +64,13 @@ pub(super) async fn run(
 fn attribute(status: Status) -> (&'static str, String) {
     match status {
         Ok(settings) => {
-            let addresses =
-                settings.ingress.iter().flat_map(|ingress| [Some(ingress.http), ingress.https]).flatten();
-            let ports: Vec<String> = addresses.map(|address| address.port().to_string()).collect();
+            let ports: Vec<String> = addresses(&settings).map(|address| address.port().to_string()).collect();
             (NodeIdentity::INGRESS_PORTS, ports.join(","))
         }
         Err(reason) => (NodeIdentity::INGRESS_ERROR, reason),
     }
+}
+
+fn addresses(settings: &Settings) -> impl Iterator<Item = SocketAddr> {
+    settings.ingress.iter().flat_map(|ingress| [Some(ingress.http), ingress.https]).flatten()
 }

@@ -47,6 +47,7 @@ pub(super) async fn start(
         port,
         binary: executor::binary_id(),
         ingress: None,
+        tcp_ports: Default::default(),
     };
 
     let link = node.link.subscribe();

@@ -146,13 +146,7 @@ mod tests {
     use super::*;
 
     fn node(id: usize) -> Change {
-        let entry = NodeEntry {
-            name: id.to_string(),
-            address: String::new(),
-            tunnel_port: None,
-            is_up: true,
-            key: None,
-        };
+        let entry = NodeEntry { name: id.to_string(), is_up: true, ..NodeEntry::default() };
         Change::Node(NodeId(id as u64), Some(entry))
     }
 

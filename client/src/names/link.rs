@@ -201,7 +201,7 @@ impl<'s> Sender<'s> {
                 },
                 changes = catalog.next() => {
                     // The first catalog arrives after the node has enrolled, so there may be new credentials.
-                    self.send_credentials(inputs).await?;
+                    self.send_credentials(inputs, &process.settings).await?;
                     self.send_catalog(&changes, &process.settings).await?;
                 }
                 Ok(()) = table.changed() => self.send_allocs(&inputs.allocs).await?,
@@ -212,9 +212,12 @@ impl<'s> Sender<'s> {
                     missed_pings += 1;
                     self.pings = self.pings.saturating_add(1);
                     self.send(&Request::Wait(PING, Condition::Received)).await?;
+                    if (inputs.has_session)() {
+                        self.send(&Request::InSession).await?;
+                    }
 
                     // No event announces renewed credentials, or that `Synced` is due after enough pings.
-                    self.send_credentials(inputs).await?;
+                    self.send_credentials(inputs, &process.settings).await?;
                     self.send_allocs(&inputs.allocs).await?;
                 }
                 Ok(wait) = waits.recv() => {
@@ -238,7 +241,7 @@ impl<'s> Sender<'s> {
     }
 
     /// Sends the credentials if they have changed.
-    async fn send_credentials(&mut self, inputs: &Inputs) -> io::Result<()> {
+    async fn send_credentials(&mut self, inputs: &Inputs, settings: &Settings) -> io::Result<()> {
         let Some(credentials) = &inputs.credentials else { return Ok(()) };
         let current = credentials.identity().map(|certificate| (certificate, credentials.trust_pem()));
         // Replace credentials only during a session. New servers that await a restore grant no session, and
@@ -251,7 +254,10 @@ impl<'s> Sender<'s> {
         if !credentials.is_enrolled() {
             return Ok(());
         }
-        let Some(identity) = credentials.secret_pem() else { return Ok(()) };
+        // The ingress process faces the internet, so it gets no key with which it could act as the node.
+        let identity =
+            if settings.ingress.is_some() { credentials.delegated_pem() } else { credentials.secret_pem() };
+        let Some(identity) = identity else { return Ok(()) };
         let trust = credentials.trust_pem();
         self.send(&Request::Credentials { identity: Value(identity.into()), trust }).await
     }

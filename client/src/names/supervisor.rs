@@ -1,6 +1,6 @@
 //! Keeps one network process or ingress process with the current settings running, and reports its problems.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io;
@@ -8,12 +8,13 @@ use std::net::Ipv4Addr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use network::control::{self, Settings, Started};
-use proto::catalog::{FLAPPING_LINK, UNREACHABLE_PREFIX};
+use proto::catalog::{Catalog, FLAPPING_LINK, UNREACHABLE_PREFIX};
 use proto::ids::AllocId;
-use proto::model::Protocol;
+use proto::model::{Protocol, Route};
 use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -59,6 +60,8 @@ pub struct Supervisor {
     /// The processes that accept connections or are about to.
     processes: Vec<Process>,
     problems: BTreeMap<String, Scoped>,
+    /// The ports of the TCP routes that cannot be opened, each with its node condition.
+    blocked_ports: BTreeMap<u16, Scoped>,
 }
 
 impl Supervisor {
@@ -72,6 +75,7 @@ impl Supervisor {
             links: JoinSet::new(),
             processes: Vec::new(),
             problems: BTreeMap::new(),
+            blocked_ports: BTreeMap::new(),
         }
     }
 
@@ -95,18 +99,21 @@ impl Supervisor {
         let mut is_expected_to_run = self.is_ingress() || !self.processes.is_empty();
         let mut failures = 0u32;
         loop {
+            self.settings.tcp_ports = self.available_ports().await;
             let started = self.ensure_running(&directory).await;
             self.publish_status(&started);
 
             let cause = match started {
                 Ok(Process { retired, .. }) => {
                     is_expected_to_run = true;
-                    let is_stable =
-                        retired.run_until_cancelled(self.report_for(STABLE_AFTER)).await.is_some();
-                    if is_stable {
+                    if retired.run_until_cancelled(self.report_for(STABLE_AFTER)).await == Some(true) {
                         fault.set(None);
                         failures = 0;
                         retired.run_until_cancelled(self.report()).await;
+                    }
+                    if !retired.is_cancelled() {
+                        // The ports have changed, which needs a successor.
+                        continue;
                     }
                     tracing::warn!("restarting the {kind} process, which has exited; see {}", log.display());
                     format!("keeps exiting; see {}", log.display())
@@ -177,9 +184,41 @@ impl Supervisor {
         Ok(process)
     }
 
-    async fn report_for(&mut self, duration: Duration) {
-        // `report` never returns, so the timeout is the normal end.
-        timeout(duration, self.report()).await.ok();
+    /// Returns the ports of the TCP routes that a new process can get, and raises a condition for each other one. A port
+    /// that another program has must not keep the ingress from starting.
+    async fn available_ports(&mut self) -> BTreeSet<u16> {
+        let Some(addresses) = self.settings.ingress else { return BTreeSet::new() };
+        let config = self.inputs.catalog.watch().borrow().ingress().cloned().unwrap_or_default();
+        let mut ports: BTreeSet<u16> = config.routes.iter().filter_map(|entry| entry.route.tcp).collect();
+
+        let mut blocked = BTreeMap::new();
+        self.forget_retired();
+        for port in ports.clone() {
+            let is_open = self.processes.iter().any(|process| process.settings.tcp_ports.contains(&port));
+            if !is_open && let Err(failure) = network::process::try_port((addresses.http.ip(), port).into()) {
+                ports.remove(&port);
+                blocked.insert(port, failure);
+            }
+        }
+
+        self.blocked_ports.retain(|port, _| blocked.contains_key(port));
+        blocked.retain(|port, _| !self.blocked_ports.contains_key(port));
+        for (port, failure) in blocked {
+            let cause = match failure {
+                Started::Failed(cause) => cause,
+                _ => format!("TCP port {port} is in use{}", describe_holder(port).await),
+            };
+            let problem = Problem::new(format!("{cause}; free it, or give the route another port"));
+            let condition = self.conditions.scoped(Route::blocked_port_condition(port));
+            condition.set(Some(problem.after(Duration::ZERO)));
+            self.blocked_ports.insert(port, condition);
+        }
+        ports
+    }
+
+    /// Like [`Self::report`], for at most `duration`. Returns whether all that time has passed.
+    async fn report_for(&mut self, duration: Duration) -> bool {
+        timeout(duration, self.report()).await.is_err()
     }
 
     /// Service names concern all allocations of the node, and the ingress none in particular.
@@ -187,9 +226,10 @@ impl Supervisor {
         if self.is_ingress() { Vec::new() } else { self.inputs.allocs.ids() }
     }
 
-    /// Reports the problems of the processes as node conditions.
-    async fn report(&mut self) -> Infallible {
-        loop {
+    /// Reports the problems of the processes as node conditions. Returns when the ports of the TCP routes change.
+    async fn report(&mut self) {
+        let mut catalog = self.inputs.catalog.watch();
+        while self.available_ports().await == self.settings.tcp_ports {
             self.forget_retired();
 
             let mut current: BTreeMap<String, String> =
@@ -210,7 +250,11 @@ impl Supervisor {
                 self.problems.entry(name).or_insert_with_key(scoped).set(Some(problem));
             }
 
-            tokio::time::sleep(REPORT_INTERVAL).await;
+            let config = catalog.borrow().ingress().cloned();
+            let has_new_routes =
+                |catalog: &Catalog| catalog.ingress().map(Arc::as_ptr) != config.as_ref().map(Arc::as_ptr);
+            // The timeout is the normal end.
+            timeout(REPORT_INTERVAL, catalog.wait_for(has_new_routes)).await.ok();
         }
     }
 }
@@ -282,14 +326,18 @@ fn open_log(directory: &Path) -> io::Result<File> {
     File::options().create(true).append(true).open(directory.join(LOG))
 }
 
-async fn describe_port_in_use(port: u16, settings: &Settings) -> String {
+/// Returns a text such as ` by sshd (PID 7)`, which is empty if the program is unknown.
+async fn describe_holder(port: u16) -> String {
     let find = move || sockets::listener(Some(Ipv4Addr::UNSPECIFIED.into()), port, Protocol::Tcp)?.holder();
     let holder = tokio::task::spawn_blocking(find).await.ok().flatten();
-    let holder =
-        holder.map(|holder| format!(" by {} (PID {})", holder.program, holder.pid)).unwrap_or_default();
+    holder.map(|holder| format!(" by {} (PID {})", holder.program, holder.pid)).unwrap_or_default()
+}
 
+async fn describe_port_in_use(port: u16, settings: &Settings) -> String {
+    let holder = describe_holder(port).await;
     let alternative = match settings.ingress {
         Some(addresses) if addresses.http.port() == port => ", or set `ingress_http` in agent.yml",
+        Some(_) if settings.tcp_ports.contains(&port) => "",
         Some(_) => ", or set `ingress_https` in agent.yml",
         None if settings.port == port => ", or set `names_port` in agent.yml",
         None => "",

@@ -1,6 +1,7 @@
 //! Reads the member and the validity period from a certificate. Verification is done by [`crate::tls`].
 
 use proto::time::Timestamp;
+use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
@@ -55,6 +56,17 @@ pub fn read(certificate: &[u8]) -> Result<CertificateInfo, CertificateInfoError>
         key: proto::token::hash(parsed.public_key().raw),
         expires_at: timestamp(parsed.validity().not_after),
     })
+}
+
+/// Returns whether the key in the certificate `member` has signed the certificate `delegation`. Both are in DER.
+pub(crate) fn is_delegated_by(delegation: &[u8], member: &[u8]) -> bool {
+    let [Ok((_, delegation)), Ok((_, member))] =
+        [delegation, member].map(x509_parser::parse_x509_certificate)
+    else {
+        return false;
+    };
+    let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &member.public_key().subject_public_key.data);
+    key.verify(delegation.tbs_certificate.as_ref(), &delegation.signature_value.data).is_ok()
 }
 
 pub(crate) fn timestamp(time: ASN1Time) -> Timestamp {

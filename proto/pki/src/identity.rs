@@ -17,6 +17,9 @@ pub struct PendingIdentity {
 }
 
 /// A private key and the certificate for it.
+/// The PEM tag of the certificate with which an agent delegates to its ingress process.
+const DELEGATION: &str = "MINIJOB DELEGATION";
+
 #[derive(Clone)]
 pub struct Identity {
     key: Vec<u8>,
@@ -85,8 +88,17 @@ impl PendingIdentity {
 
 impl Identity {
     fn new(key: Vec<u8>, certificate: Vec<u8>) -> Result<Self, Error> {
+        Self::with_delegation(key, certificate, None)
+    }
+
+    /// With a `delegation`, `key` is the key in that certificate instead of the member's own.
+    fn with_delegation(
+        key: Vec<u8>,
+        certificate: Vec<u8>,
+        delegation: Option<Vec<u8>>,
+    ) -> Result<Self, Error> {
         let info = certificate::read(&certificate).map_err(Error::NotAMember)?;
-        let chain = vec![CertificateDer::from(certificate.clone())];
+        let chain = delegation.into_iter().chain([certificate.clone()]).map(CertificateDer::from).collect();
         let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.clone()));
         let certified =
             CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|_| Error::Mismatch)?;
@@ -104,7 +116,29 @@ impl Identity {
             let part = parts.iter().find(|part| part.tag() == tag).ok_or(Error::Content(name))?;
             Ok(part.contents().to_vec())
         };
-        Self::new(part("PRIVATE KEY", "key")?, part("CERTIFICATE", "certificate")?)
+        let delegation = part(DELEGATION, "delegation").ok();
+        Self::with_delegation(part("PRIVATE KEY", "key")?, part("CERTIFICATE", "certificate")?, delegation)
+    }
+
+    /// Returns a new key for the ingress process of this agent, in the format of [`Identity::from_pem`].
+    ///
+    /// The agent signs a certificate for that key, like a proxy certificate of RFC 3820. An agent is no CA, so no server
+    /// accepts it. Only [`crate::tls::PeerTls`] does, as that of an ingress. It ends with the agent's own certificate.
+    ///
+    /// # Errors
+    /// If the system has no randomness.
+    pub fn delegated_pem(&self) -> Result<String, Error> {
+        let own = KeyPair::try_from(self.key.as_slice()).map_err(Error::Generate)?;
+        let key = KeyPair::generate().map_err(Error::Generate)?;
+        let issuer = rcgen::Issuer::new(CertificateParams::default(), own);
+        let delegation = CertificateParams::default().signed_by(&key, &issuer).map_err(Error::Generate)?;
+
+        let parts = [
+            ("PRIVATE KEY", &key.serialize_der()[..]),
+            (DELEGATION, delegation.der()),
+            ("CERTIFICATE", &self.certificate),
+        ];
+        Ok(parts.map(|(tag, der)| encode_pem(tag, der)).concat())
     }
 
     /// Returns the private key and the certificate as PEM. Store the result in a file that only its owner can

@@ -24,6 +24,8 @@ operations! {
             acme_ca: Option<String>,
             /// The addresses and networks whose `X-Forwarded-*` headers are trusted.
             trusted_proxies: Option<Vec<String>>,
+            /// The addresses and networks of the load balancers that send the PROXY protocol.
+            proxy_protocol: Option<Vec<String>>,
             access_log: Option<bool>,
             /// The domain name of the web UI. An empty text removes its route.
             ui_host: Option<String>,

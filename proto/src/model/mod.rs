@@ -80,7 +80,7 @@ pub use port::{Access, DYNAMIC_PORTS, Port, Protocol};
 pub use reason::Reason;
 pub use resources::Resources;
 pub use role::{ReplicationRole, RoleCheck, claimants};
-pub use route::{Route, RouteTls};
+pub use route::{ForwardAuth, RedirectRule, Route, RouteTls};
 pub use run::{Run, RunStatus};
 pub use schedule::{IfMissed, Overlap, Parameter, Schedule, Times};
 pub use secret::{SecretRef, SecretValues};

@@ -40,6 +40,8 @@ pub struct NodeIdentity {
 impl NodeIdentity {
     /// The attribute with the HTTP port and the HTTPS port on which the node's ingress listens, such as `80,443`.
     pub const INGRESS_PORTS: &str = "ingress.ports";
+    /// The attribute with the addresses for HTTP and HTTPS that an enabled ingress needs, such as `[::]:80,[::]:443`.
+    pub const INGRESS_ADDRESSES: &str = "ingress.addresses";
     /// The attribute with the reason why an enabled ingress does not listen.
     pub const INGRESS_ERROR: &str = "ingress.error";
     /// The attribute that lists the agent's service registries, separated by commas. Absent if it has none.
@@ -71,6 +73,14 @@ impl NodeIdentity {
     pub fn ingress_ports(&self) -> Vec<u16> {
         let ports = self.attributes.get(Self::INGRESS_PORTS).into_iter().flat_map(|ports| ports.split(','));
         ports.filter_map(|port| port.parse().ok()).collect()
+    }
+
+    /// Returns the addresses in [`Self::INGRESS_ADDRESSES`].
+    #[must_use]
+    pub fn ingress_addresses(&self) -> Vec<std::net::SocketAddr> {
+        let addresses =
+            self.attributes.get(Self::INGRESS_ADDRESSES).into_iter().flat_map(|list| list.split(','));
+        addresses.filter_map(|address| address.parse().ok()).collect()
     }
 
     #[must_use]

@@ -3,20 +3,36 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use proto::ids::{JobKey, NodeId};
 use proto::wire::v1;
 use server_core::catalog::{Builder, Rows};
 use server_core::state::State;
+use tokio::sync::Notify;
+use tokio::sync::mpsc::WeakSender;
 
+use super::ExecChannels;
 use super::session::message::position;
 use crate::cluster::Cluster;
 
 /// The minimum time between two announcements of a changed catalog. Changes within this time share a message.
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How often the feed looks for one-off tasks that have ended.
+const ONE_OFF_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Followers keep the catalog too, so that a new leader does not have to build it while the agents register.
 #[derive(Default)]
 pub(super) struct CatalogFeed {
     builder: Mutex<Builder>,
+    one_offs: Mutex<Vec<OneOff>>,
+    has_new_one_off: Notify,
+}
+
+struct OneOff {
+    node: NodeId,
+    job: JobKey,
+    /// The task runs while its input exists.
+    input: WeakSender<Result<v1::ExecInput, tonic::Status>>,
 }
 
 impl CatalogFeed {
@@ -29,10 +45,26 @@ impl CatalogFeed {
         (builder.rows().clone(), position(builder.state()))
     }
 
+    /// Lets a node connect to services as `job` while a one-off task runs.
+    pub(super) fn add_one_off(&self, node: NodeId, job: JobKey, task: &ExecChannels) {
+        self.one_offs.lock().push(OneOff { node, job, input: task.input.downgrade() });
+        self.has_new_one_off.notify_one();
+    }
+
+    /// Passes the running one-off tasks to the builder. Returns whether there are any.
+    fn update_one_offs(&self) -> bool {
+        let mut one_offs = self.one_offs.lock();
+        one_offs.retain(|task| task.input.strong_count() > 0);
+
+        self.builder.lock().set_one_offs(one_offs.iter().map(|task| (task.node, task.job.clone())).collect());
+        !one_offs.is_empty()
+    }
+
     /// Calls `announce` whenever the catalog has changed. Runs until canceled.
     pub(super) async fn follow(&self, cluster: &Cluster, announce: impl Fn()) {
         let (mut revisions, mut announced) = (cluster.revisions(), Rows::default());
         loop {
+            let has_one_offs = self.update_one_offs();
             let (rows, _) = self.at_least(&cluster.snapshot());
             // Equal rows are not enough, because a session may have sent a change that was undone since.
             if !rows.is_clone_of(&announced) {
@@ -40,8 +72,10 @@ impl CatalogFeed {
                 announce();
             }
             tokio::time::sleep(ANNOUNCEMENT_INTERVAL).await;
-            if revisions.changed().await.is_err() {
-                return;
+            tokio::select! {
+                changed = revisions.changed() => if changed.is_err() { return },
+                () = self.has_new_one_off.notified() => {}
+                () = tokio::time::sleep(ONE_OFF_INTERVAL), if has_one_offs => {}
             }
         }
     }

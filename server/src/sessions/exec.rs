@@ -1,6 +1,7 @@
 //! Connects an `exec` request to the reverse connection that the agent opens for it.
 
-use proto::ids::{NodeId, random_u64};
+use proto::error::Error;
+use proto::ids::{JobKey, NodeId, random_u64};
 use proto::model::Group;
 use proto::wire::v1::{self, exec_output, exec_up};
 use server_core::state::{State, VersionRecord};
@@ -27,6 +28,18 @@ pub(super) struct ExecAgentSide {
 }
 
 impl Hub {
+    /// Like [`Self::open_exec`], for a one-off task of `job`.
+    pub(crate) async fn open_one_off(
+        &self,
+        node: NodeId,
+        job: &JobKey,
+        request: v1::OpenExec,
+    ) -> Result<ExecChannels, Error> {
+        let task = self.open_exec(node, request).await?;
+        self.shared.catalog.add_one_off(node, job.clone(), &task);
+        Ok(task)
+    }
+
     /// Describes the allocation of a one-off task in a slot on a node. The group and the task must exist in `version`.
     pub(crate) fn one_off_assignment(
         &self,

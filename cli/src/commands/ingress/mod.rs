@@ -73,6 +73,9 @@ pub struct Enable {
     /// Trust the X-Forwarded-* headers of these addresses and networks, separated by commas
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',')]
     trusted_proxies: Option<Vec<String>>,
+    /// Require the PROXY protocol from these load balancers, separated by commas
+    #[arg(long, value_name = "NETWORKS", value_delimiter = ',')]
+    proxy_protocol: Option<Vec<String>>,
     /// Log each request to ingress/access.log in the agent's data directory [default: false]
     #[arg(long, value_name = "BOOL", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
     access_log: Option<bool>,
@@ -114,6 +117,7 @@ impl Enable {
             acme_directory: self.acme_directory.clone(),
             acme_ca: self.acme_ca_file.as_ref().map(read).transpose()?,
             trusted_proxies: self.trusted_proxies.as_ref().map(without_empty),
+            proxy_protocol: self.proxy_protocol.as_ref().map(without_empty),
             access_log: self.access_log,
             ui_host: self.ui.clone(),
             ..ConfigureIngress::default()

@@ -27,6 +27,7 @@ pub(super) fn show(out: &mut Out, status: &IngressStatus) -> Result<(), Failure>
         ("CA", status.acme_directory.as_str()),
         ("contact", &status.email),
         ("trusted proxies", &status.trusted_proxies.join(", ")),
+        ("PROXY protocol", &status.proxy_protocol.join(", ")),
         ("access log", if status.access_log { "on" } else { "" }),
     ];
     for (name, value) in settings.iter().filter(|(_, value)| !value.is_empty()) {

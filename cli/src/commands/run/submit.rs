@@ -118,7 +118,7 @@ fn check_route_conflicts(jobs: &[Job]) -> Result<(), Error> {
                     "the route {} of job `{job}` conflicts with one of job `{other_job}`",
                     route.name()
                 );
-                let hint = "a host belongs to one namespace, and its path to one job";
+                let hint = "a host belongs to one namespace, and its path or a TCP port to one job";
                 return Err(Error::invalid(message).hint(hint));
             }
         }

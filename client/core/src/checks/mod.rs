@@ -68,10 +68,9 @@ pub struct TaskCheck {
 pub fn task_checks(group: &Group, task: &str, has_docker_check: bool) -> Vec<TaskCheck> {
     let mut all = Vec::new();
     for (index, service) in group.services.iter().enumerate().filter(|(_, service)| service.task == task) {
-        let route = group
-            .routes
-            .iter()
-            .find(|it| service.port.is_some() && group.route_port(it) == service.port.as_deref());
+        let route = group.routes.iter().find(|it| {
+            it.tcp.is_none() && service.port.is_some() && group.route_port(it) == service.port.as_deref()
+        });
         for mut check in service.checks.iter().cloned() {
             if let (Probe::Http(probe), Some(route)) = (&mut check.probe, route) {
                 for (name, value) in route.check_headers() {

@@ -10,7 +10,7 @@ use percent_encoding::percent_decode_str;
 use proto::model::Route;
 use proto::model::route::wildcard_of;
 
-/// The routes by host, longest path first.
+/// The HTTP routes by host: the exact paths first, and then the longest.
 #[derive(Debug)]
 pub struct Table<T>(BTreeMap<String, Vec<T>>);
 
@@ -23,11 +23,11 @@ pub enum NoMatch {
 impl<T: AsRef<Route>> Table<T> {
     pub fn new(routes: impl IntoIterator<Item = T>) -> Self {
         let mut hosts = BTreeMap::<String, Vec<T>>::new();
-        for route in routes {
+        for route in routes.into_iter().filter(|route| route.as_ref().tcp.is_none()) {
             hosts.entry(route.as_ref().host.clone()).or_default().push(route);
         }
         for routes in hosts.values_mut() {
-            routes.sort_by_key(|route| std::cmp::Reverse(route.as_ref().path.len()));
+            routes.sort_by_key(|route| std::cmp::Reverse((route.as_ref().exact, route.as_ref().path.len())));
         }
         Self(hosts)
     }
@@ -41,24 +41,22 @@ impl<T: AsRef<Route>> Table<T> {
     /// Returns the route with the longest matching path. `path` starts with a slash and has no query.
     pub fn find(&self, host: &str, path: &str) -> Result<&T, NoMatch> {
         let routes = self.of_host(host);
-        let found =
-            routes.iter().find(|route| is_below(path, route.as_ref().prefix())).ok_or(NoMatch::Unknown)?;
-        // No reading of the path can leave a route that has the whole host.
-        if routes.len() == 1 && found.as_ref().path == "/" {
+        let found = routes.iter().find(|route| matches(route.as_ref(), path)).ok_or(NoMatch::Unknown)?;
+        // An exact path has one reading, and no reading can leave a route that has the whole host.
+        if found.as_ref().exact || (routes.len() == 1 && found.as_ref().path == "/") {
             return Ok(found);
         }
 
         // The found route overrides the routes above it, so only the rules of the others can be bypassed.
-        let others = routes
-            .iter()
-            .map(AsRef::as_ref)
-            .filter(|route| !is_below(found.as_ref().prefix(), route.prefix()));
+        let is_overridden = |route: &Route| !route.exact && is_below(found.as_ref().prefix(), route.prefix());
+        let others = routes.iter().map(AsRef::as_ref).filter(|route| !is_overridden(route));
         let protected = others.filter(|route| route.has_access_rules());
-        let protected: Vec<String> = protected.filter_map(|route| simplify(route.prefix())).collect();
+        let protected: Vec<(String, bool)> =
+            protected.filter_map(|route| Some((simplify(route.prefix())?, route.exact))).collect();
 
-        let is_safe = |reading: &String| {
-            simplify(reading).is_some_and(|path| !protected.iter().any(|prefix| may_mean(&path, prefix)))
-        };
+        let is_protected =
+            |path: &str| protected.iter().any(|(prefix, exact)| may_mean(path, prefix, *exact));
+        let is_safe = |reading: &String| simplify(reading).is_some_and(|path| !is_protected(&path));
         let mut readings = decodings(path);
         let as_urls: Vec<String> =
             readings.iter().filter_map(|path| without_host(found.as_ref(), path)).collect();
@@ -85,15 +83,21 @@ pub fn forwarded_target(route: &Route, target: &str) -> String {
     if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") }
 }
 
+fn matches(route: &Route, path: &str) -> bool {
+    if route.exact { path == route.path } else { is_below(path, route.prefix()) }
+}
+
 /// Returns whether `path` is `prefix` itself or lies below it.
 fn is_below(path: &str, prefix: &str) -> bool {
     path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Like [`is_below`], but also accepts an extension, because Rails and others serve `/admin.json` like
+/// Like [`matches()`], but also accepts an extension, because Rails and others serve `/admin.json` like
 /// `/admin`.
-fn may_mean(path: &str, prefix: &str) -> bool {
-    path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '.']))
+fn may_mean(path: &str, prefix: &str, exact: bool) -> bool {
+    let Some(rest) = path.strip_prefix(prefix) else { return false };
+    let is_below = rest.contains('/');
+    (rest.is_empty() || rest.starts_with(['/', '.'])) && !(exact && is_below)
 }
 
 /// Returns the path after up to two rounds of percent-decoding, with and without its parameters.
@@ -178,6 +182,21 @@ mod tests {
             assert_eq!(find(&["/!"], path).as_deref(), Ok("/"), "{path}");
         }
         assert_eq!(find(&["/api"], "/api/../internal"), Err(NoMatch::AmbiguousPath));
+    }
+
+    #[test]
+    fn exact_path_matches_nothing_else_and_keeps_its_rules() {
+        let exact = |path: &str| Route { path: path.into(), exact: true, ..Route::new("a") };
+        let metrics = Route { basic_auth: Some("users".into()), ..exact("/metrics") };
+        let table = Table::new([Route::new("a"), exact("/"), metrics].map(Box::new));
+        let find = |path| table.find("a", path).map(|route| route.name());
+
+        for (path, name) in [("/", "a/$"), ("/metrics", "a/metrics$"), ("/metrics/x", "a"), ("/other", "a")] {
+            assert_eq!(find(path).as_deref(), Ok(name));
+        }
+        for path in ["/metrics/", "//metrics", "/METRICS", "/metrics.json", "/%6detrics"] {
+            assert_eq!(find(path), Err(NoMatch::AmbiguousPath), "{path}");
+        }
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use core::net::SocketAddr;
 use std::fmt;
 
-use proto::catalog::Selector;
-use proto::ids::{AllocId, JobKey};
+use proto::catalog::{Catalog, GroupKey, Selector};
+use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::ReplicationRole;
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +57,35 @@ pub enum Refusal {
     UnknownNode,
     #[error("the health checks of the copy time out")]
     Slow,
+    #[error("the calling node does not run this job, or serves no such route")]
+    NotPlaced,
+}
+
+/// Returns whether a node's network process may connect as the caller of a request.
+#[must_use]
+pub fn is_placed(catalog: &Catalog, node: NodeId, request: &Connect) -> bool {
+    catalog.nodes().get(&node).is_some_and(|entry| entry.jobs.contains(&request.caller))
+}
+
+/// Returns whether a route of the caller needs a connection from a node's ingress process to a copy of `group`.
+#[must_use]
+pub fn is_routed(catalog: &Catalog, node: NodeId, group: &GroupKey, request: &Connect) -> bool {
+    if !catalog.nodes().get(&node).is_some_and(|entry| entry.is_ingress) {
+        return false;
+    }
+
+    match &request.port {
+        PortRef::Names(names) => {
+            let is_routed =
+                |name| catalog.groups().get(group).is_some_and(|entry| entry.routed_ports.contains(name));
+            group.job == request.caller && names.iter().all(is_routed)
+        }
+        PortRef::Number(number) => {
+            let first = GroupKey { job: request.caller.clone(), group: String::new() };
+            let mut own = catalog.groups().range(first..).take_while(|(key, _)| key.job == request.caller);
+            own.any(|(_, entry)| entry.auth_ports.contains(number))
+        }
+    }
 }
 
 /// Returns the addresses to try, in order. `alloc` is `None` if the allocation is not on this node.
@@ -115,7 +144,6 @@ fn check_readiness(alloc: &LocalAlloc, request: &Connect) -> Result<(), Refusal>
 
 #[cfg(test)]
 mod tests {
-    use proto::catalog::GroupKey;
     use proto::model::Access;
 
     use super::*;

@@ -74,6 +74,23 @@ impl Entry {
             user_agent: field(user_agent.unwrap_or("")),
         }
     }
+
+    /// Returns the entry of a connection to a TCP route.
+    pub(super) fn of_connection(client: IpAddr, route: String) -> Self {
+        Self {
+            time: proto::time::now().to_string(),
+            client,
+            method: "CONNECT".to_owned(),
+            host: route,
+            path: String::new(),
+            status: 0,
+            latency_ms: 0,
+            copy: None,
+            alloc: None,
+            error: None,
+            user_agent: String::new(),
+        }
+    }
 }
 
 impl AccessLog {

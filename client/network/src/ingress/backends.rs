@@ -15,6 +15,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
+use pki::tls::site::BackendTls;
 use pki::tls::{Credentials, ExpectedServer, Trust};
 use proto::catalog::GroupKey;
 use proto::ids::AllocId;
@@ -31,7 +32,7 @@ use super::outcome::{Delivery, Outcome};
 use super::routes::{ActiveRoute, Routes};
 use crate::peers::{HOLD_TIMEOUT, Order};
 use crate::proxy::limits::Throttle;
-use crate::proxy::{Proxy, UpstreamStream};
+use crate::proxy::{Proxy, Upstream, UpstreamStream};
 use crate::tunnel::{self, SETUP_TIMEOUT, within};
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -46,6 +47,7 @@ pub(super) struct Backends {
     /// `None` in a cluster without TLS.
     credentials: Option<Credentials>,
     state: Mutex<State>,
+    tls: BackendTls,
     failures: Throttle,
 }
 
@@ -68,6 +70,7 @@ struct Connection {
     sender: Sender,
     alloc: Option<AllocId>,
     port: Option<String>,
+    is_tls: bool,
 }
 
 pub(super) enum Sender {
@@ -87,7 +90,13 @@ pub(super) struct Lease {
 
 impl Backends {
     pub(super) fn new(proxy: Proxy, credentials: Option<Credentials>) -> Self {
-        Self { proxy, credentials, state: Mutex::default(), failures: Throttle::default() }
+        Self {
+            proxy,
+            credentials,
+            state: Mutex::default(),
+            tls: BackendTls::default(),
+            failures: Throttle::default(),
+        }
     }
 
     /// Closes the idle connections that are old or lead to a copy that is no longer ready. Also updates the groups that
@@ -123,22 +132,23 @@ impl Backends {
     /// safe request without a body whose reused connection has ended.
     ///
     /// # Errors
-    /// 503 without a ready copy, 502 if the connection breaks, 504 after the route's timeout, or 400 if the client's body
-    /// is incomplete.
+    /// 503 without a ready copy, 502 if the connection breaks, 504 after the route's timeout, or the status of an
+    /// [`UploadError`].
     pub(super) async fn send(
         self: &Arc<Self>,
         route: &ActiveRoute,
         mut request: Request<Upload>,
+        preferred: &[AllocId],
         outcome: &mut Outcome<'_>,
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
-        let started = Instant::now();
         let version = request.version();
         let is_repeatable = request.method().is_safe() && request.body().is_end_stream();
         let mut max_idle = if is_repeatable { IDLE_TIMEOUT } else { SAFE_IDLE_TIME };
 
         loop {
             let turn = route.target.as_ref().map_or(0, |target| self.proxy.peers().next_turn(target));
-            let order = Order { turn, ejected: Some(route.health().ejected(boottime())) };
+            let ejected = Some(route.health().ejected(boottime()));
+            let order = Order { turn, ejected, preferred: preferred.to_vec() };
             let reused = self.take_idle(route, version, &order, max_idle);
             // Sending consumes the request. Keep a duplicate in case the backend has just closed the idle
             // connection.
@@ -146,10 +156,13 @@ impl Backends {
             let duplicate = may_need_repeat.then(|| without_body(&request));
             let mut connection = match reused {
                 Some(connection) => connection,
-                None => Box::pin(self.wait_for_copy(route, version, &order, started, outcome)).await?,
+                None => {
+                    Box::pin(self.wait_for_copy(route, outcome, || self.connect(route, version, &order)))
+                        .await?
+                }
             };
 
-            outcome.delivery = connection.alloc.map(|alloc| Delivery { alloc, sent_at: Instant::now() });
+            outcome.delivery = connection.alloc.map(Delivery::to);
             let mut failure = match self.exchange(route, &mut connection.sender, request, outcome).await? {
                 Ok(response) => {
                     return Ok((response, Lease { backends: self.clone(), connection: Some(connection) }));
@@ -178,9 +191,8 @@ impl Backends {
         error: &hyper::Error,
         outcome: &mut Outcome<'_>,
     ) -> StatusCode {
-        if error.source().is_some_and(|cause| cause.is::<UploadError>()) {
-            outcome.error = Some(UploadError.to_string());
-            return StatusCode::BAD_REQUEST;
+        if let Some(error) = error.source().and_then(|cause| cause.downcast_ref::<UploadError>()) {
+            return outcome.fail_upload(error);
         }
 
         self.report(route, format!("got no response: {error}"), outcome);
@@ -246,7 +258,8 @@ impl Backends {
         let mut state = self.state.lock();
         let connections = state.idle.get_mut(&alloc)?;
         let index = connections.iter().rposition(|idle| {
-            idle.connection.port == route.spec.port && idle.connection.sender.accepts(version)
+            let Connection { port, is_tls, sender, .. } = &idle.connection;
+            *port == route.spec.port && *is_tls == route.spec.backend_tls && sender.accepts(version)
         })?;
         if connections[index].since.elapsed() >= max_idle {
             return None;
@@ -267,26 +280,25 @@ impl Backends {
     /// Adds an idle connection to a ready copy, so that the next request needs no socket.
     #[cfg(test)]
     pub(super) fn add_idle(&self, alloc: AllocId, port: &str, sender: Sender) {
-        self.put_idle(Connection { sender, alloc: Some(alloc), port: Some(port.to_owned()) });
+        self.put_idle(Connection { sender, alloc: Some(alloc), port: Some(port.to_owned()), is_tls: false });
     }
 
-    /// Tries to connect until [`HOLD_TIMEOUT`] after the start of the request or of the group's outage, whichever
+    /// Tries to connect until [`HOLD_TIMEOUT`] after the request's first attempt or the start of the group's outage, whichever
     /// is earlier. During a long outage, requests therefore fail at once.
-    async fn wait_for_copy(
+    pub(super) async fn wait_for_copy<T, F: Future<Output = io::Result<T>>>(
         &self,
         route: &ActiveRoute,
-        version: Version,
-        order: &Order,
-        started: Instant,
         outcome: &mut Outcome<'_>,
-    ) -> Result<Connection, StatusCode> {
+        connect: impl Fn() -> F,
+    ) -> Result<T, StatusCode> {
+        let started = *outcome.held_since.get_or_insert_with(Instant::now);
         let down_since =
             route.target.as_ref().and_then(|target| self.state.lock().down_since.get(&target.group).copied());
         let deadline = down_since.unwrap_or(started).min(started) + HOLD_TIMEOUT;
 
         let mut cause = io::Error::other("no copy is ready");
         while Instant::now() < deadline {
-            match timeout_at(deadline, self.connect(route, version, order)).await {
+            match timeout_at(deadline, connect()).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => cause = error,
                 Err(_) => break,
@@ -303,11 +315,28 @@ impl Backends {
         let (alloc, sender) = match &route.target {
             Some(target) => {
                 let upstream = self.proxy.connect_route(target, &route.ports, order).await?;
-                (Some(upstream.alloc), Sender::open(UpstreamStream::new(upstream), version).await?)
+                (Some(upstream.alloc), self.open(&route.spec, upstream, version).await?)
             }
             None => (None, self.connect_to_server().await?),
         };
-        Ok(Connection { sender, alloc, port: route.spec.port.clone() })
+        Ok(Connection { sender, alloc, port: route.spec.port.clone(), is_tls: route.spec.backend_tls })
+    }
+
+    /// Begins HTTP or HTTPS on a connection to a copy.
+    pub(super) async fn open(
+        &self,
+        route: &Route,
+        upstream: Upstream,
+        version: Version,
+    ) -> io::Result<Sender> {
+        let stream = UpstreamStream::new(upstream);
+        if !route.backend_tls {
+            return Sender::open(stream, version).await;
+        }
+
+        let [(_, host), _] = route.check_headers();
+        let handshake = self.tls.connect(&host, version == Version::HTTP_2, stream);
+        Sender::open(within(SETUP_TIMEOUT, Box::pin(handshake)).await?, version).await
     }
 
     /// Connects to the server that answers first.

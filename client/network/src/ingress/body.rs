@@ -1,4 +1,4 @@
-//! The bodies of forwarded requests and responses. Both are streamed.
+//! The bodies of forwarded requests and responses. Both are streamed, unless a route has `buffer`.
 
 use std::future::poll_fn;
 use std::io;
@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper::StatusCode;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use pool::Permit;
@@ -15,6 +16,8 @@ use proto::ids::AllocId;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::backends::Lease;
+use super::buffer::Buffered;
+use super::compress::Compressed;
 use super::connection::Peer;
 use super::routes::ActiveRoute;
 use super::stall;
@@ -27,13 +30,23 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The body of a request. The default is empty.
 #[derive(Debug, Default)]
 pub(super) struct Upload {
-    body: Option<Incoming>,
+    source: Source,
+    /// The number of bytes that the client may still send.
+    allowance: Option<u64>,
     /// For gRPC, whose streams can be silent for hours.
     pub(super) may_pause: bool,
     /// Runs while the client sends nothing.
     idle_timer: Option<Pin<Box<Sleep>>>,
     /// `None` without a body.
     pub(super) progress: Option<Arc<Progress>>,
+}
+
+#[derive(Debug, Default)]
+enum Source {
+    #[default]
+    Empty,
+    Client(Incoming),
+    Buffer(Box<Buffered>),
 }
 
 /// Distinguishes a slow client from a backend that does not read or answer. It holds the time at which the backend
@@ -51,23 +64,48 @@ impl Progress {
 
 /// An error of the client's body, which is no fault of the backend.
 #[derive(Debug, thiserror::Error)]
-#[error("the request's body is incomplete")]
-pub(super) struct UploadError;
+pub(super) enum UploadError {
+    #[error("the request's body is incomplete")]
+    Incomplete,
+    #[error("the request's body is larger than `max_body`")]
+    TooLarge,
+    #[error("cannot buffer the request's body: {0}")]
+    Buffer(#[from] io::Error),
+}
+
+impl UploadError {
+    pub(super) const fn status(&self) -> StatusCode {
+        match self {
+            Self::Incomplete => StatusCode::BAD_REQUEST,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Buffer(_) => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+}
 
 /// The body of a response.
 pub(super) enum Reply {
     /// A page of the ingress itself. `None` if it is empty or has been sent.
     Own(Option<Bytes>),
     Forwarded {
-        body: Incoming,
+        body: Download,
         exchange: Box<Exchange>,
     },
 }
 
+/// The body of a copy's response, as the client gets it.
+pub(super) enum Download {
+    Plain(Incoming),
+    Compressed(Compressed),
+}
+
+/// The shares of a request in the limits of its client, its route and its job.
+pub(super) type Permits = [Permit; 3];
+
 /// The resources that a request holds until its response has ended.
 pub(super) struct Exchange {
     pub(super) _lease: Lease,
-    pub(super) permits: Arc<[Permit; 3]>,
+    pub(super) permits: Arc<Permits>,
     pub(super) _peer: Arc<Peer>,
     /// The route and the copy that send the response. `None` for the web UI.
     pub(super) source: Option<(ActiveRoute, AllocId)>,
@@ -76,7 +114,7 @@ pub(super) struct Exchange {
 /// A part of a response. HTTP/2 can buffer it after the exchange has ended, and it must count against its client.
 struct Chunk {
     bytes: Bytes,
-    _permits: Arc<[Permit; 3]>,
+    _permits: Arc<Permits>,
 }
 
 impl AsRef<[u8]> for Chunk {
@@ -87,12 +125,29 @@ impl AsRef<[u8]> for Chunk {
 
 impl Upload {
     pub(super) fn new(body: Incoming) -> Self {
-        if body.is_end_stream() {
-            return Self::default();
-        }
+        if body.is_end_stream() { Self::default() } else { Self::of(Source::Client(body)) }
+    }
 
-        let progress = Arc::new(Progress(Mutex::new(Some(Instant::now()))));
-        Self { body: Some(body), may_pause: false, idle_timer: None, progress: Some(progress) }
+    pub(super) fn buffered(body: Buffered) -> Self {
+        Self::of(Source::Buffer(Box::new(body)))
+    }
+
+    fn of(source: Source) -> Self {
+        let progress = Some(Arc::new(Progress(Mutex::new(Some(Instant::now())))));
+        Self { source, allowance: None, may_pause: false, idle_timer: None, progress }
+    }
+
+    /// Lets the body fail after `bytes`. Fails at once if the client has announced more.
+    pub(super) fn limit(&mut self, bytes: u64) -> Result<(), UploadError> {
+        self.allowance = Some(bytes);
+        if self.size_hint().lower() > bytes { Err(UploadError::TooLarge) } else { Ok(()) }
+    }
+
+    fn count(&mut self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, UploadError> {
+        if let Some((allowance, data)) = self.allowance.as_mut().zip(frame.data_ref()) {
+            *allowance = allowance.checked_sub(data.len() as u64).ok_or(UploadError::TooLarge)?;
+        }
+        Ok(frame)
     }
 }
 
@@ -100,7 +155,7 @@ impl Upload {
 /// the 401 or 413 that it has received.
 impl Drop for Upload {
     fn drop(&mut self) {
-        if let Some(body) = self.body.take()
+        if let Source::Client(body) = std::mem::take(&mut self.source)
             && !body.is_end_stream()
             && !self.may_pause
         {
@@ -122,27 +177,38 @@ impl Body for Upload {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
-        let Some(body) = &mut self.body else { return Poll::Ready(None) };
-        let frame = Pin::new(body).poll_frame(context);
+        let frame = match &mut self.source {
+            Source::Empty => return Poll::Ready(None),
+            Source::Client(body) => Pin::new(body).poll_frame(context).map_err(|_| UploadError::Incomplete),
+            Source::Buffer(body) => body.poll_part(context).map_ok(Frame::data).map_err(UploadError::Buffer),
+        };
         if let Some(progress) = &self.progress {
             *progress.0.lock() = frame.is_ready().then(Instant::now);
         }
         if frame.is_ready() || self.may_pause {
             self.idle_timer = None;
-            return frame.map_err(|_| UploadError);
+            return frame.map(|frame| frame.map(|frame| self.count(frame?)));
         }
 
         let idle_timer = self.idle_timer.get_or_insert_with(|| Box::pin(sleep(UPLOAD_IDLE_TIMEOUT)));
         ready!(idle_timer.as_mut().poll(context));
-        Poll::Ready(Some(Err(UploadError)))
+        Poll::Ready(Some(Err(UploadError::Incomplete)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(Body::is_end_stream)
+        match &self.source {
+            Source::Empty => true,
+            Source::Client(body) => body.is_end_stream(),
+            Source::Buffer(body) => body.remaining() == 0,
+        }
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+        match &self.source {
+            Source::Empty => SizeHint::with_exact(0),
+            Source::Client(body) => body.size_hint(),
+            Source::Buffer(body) => SizeHint::with_exact(body.remaining()),
+        }
     }
 }
 
@@ -150,7 +216,7 @@ impl Body for Upload {
 /// Without a length, a hang cannot be distinguished from a stream.
 impl Drop for Reply {
     fn drop(&mut self) {
-        if let Self::Forwarded { body, exchange } = self
+        if let Self::Forwarded { body: Download::Plain(body), exchange } = self
             && body.size_hint().lower() > 0
             && let Some((route, copy)) = &exchange.source
         {
@@ -167,12 +233,15 @@ impl Body for Reply {
         match self.get_mut() {
             Self::Own(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Self::Forwarded { body, exchange } => {
-                let frame = Pin::new(body).poll_frame(context);
+                let frame = match body {
+                    Download::Plain(body) => Pin::new(body).poll_frame(context).map_err(io::Error::other),
+                    Download::Compressed(compressed) => compressed.poll_frame(context),
+                };
                 // hyper asks for the next frame only when the flow control window is open.
                 stall::set_waiting_for_client(frame.is_ready());
 
                 let counted = |bytes| Bytes::from_owner(Chunk { bytes, _permits: exchange.permits.clone() });
-                frame.map_ok(|frame| frame.map_data(counted)).map_err(io::Error::other)
+                frame.map_ok(|frame| frame.map_data(counted))
             }
         }
     }
@@ -180,14 +249,16 @@ impl Body for Reply {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Own(text) => text.is_none(),
-            Self::Forwarded { body, .. } => body.is_end_stream(),
+            Self::Forwarded { body: Download::Plain(body), .. } => body.is_end_stream(),
+            Self::Forwarded { body: Download::Compressed(_), .. } => false,
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Own(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
-            Self::Forwarded { body, .. } => body.size_hint(),
+            Self::Forwarded { body: Download::Plain(body), .. } => body.size_hint(),
+            Self::Forwarded { body: Download::Compressed(_), .. } => SizeHint::default(),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use client_core::ingress::client::limit_key;
+use client_core::ingress::client::{contains, limit_key};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto::Builder;
@@ -18,11 +18,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::Ingress;
 use super::stall::{STALL_TIMEOUT, StreamExecutor};
+use super::{Ingress, proxy_protocol};
 use crate::proxy::ACCEPT_BACKOFF;
-use crate::proxy::limits::Throttle;
-use crate::tunnel::within;
+use crate::proxy::limits::Ticket;
+use crate::tunnel::{self, within};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for the header of the first request.
@@ -64,27 +64,74 @@ impl Peer {
     }
 }
 
+/// What a port of the ingress serves.
+#[derive(Clone)]
+pub(super) enum Service {
+    Http,
+    Https(TlsAcceptor),
+    /// The TCP route of this port.
+    Tcp(u16),
+}
+
 impl Ingress {
-    pub(super) async fn accept(
-        self: &Arc<Self>,
-        listener: TcpListener,
-        tls: Option<TlsAcceptor>,
-    ) -> Infallible {
-        let failures = Throttle::default();
+    pub(super) async fn accept(self: &Arc<Self>, listener: TcpListener, service: Service) -> Infallible {
         loop {
             let (socket, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
                 Err(error) => {
-                    failures.warn(format_args!("the ingress cannot accept a connection: {error}"));
+                    self.failures.warn(format_args!("the ingress cannot accept a connection: {error}"));
                     sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };
 
-            let peer = Peer::new(from.ip().to_canonical(), tls.is_some());
-            let ticket = self.connections.enter(limit_key(peer.address));
-            self.tasks.spawn(ticket.wait(self.clone().serve_socket(socket, peer, tls.clone())));
+            let address = from.ip().to_canonical();
+            let ticket = self.connections.enter(limit_key(address));
+            let ingress = self.clone();
+            if contains(&self.routes.load().config.proxy_protocol, address) {
+                self.tasks.spawn(ingress.serve_balancer(socket, address, ticket, service.clone()));
+            } else {
+                self.tasks.spawn(ticket.wait(ingress.serve_client(socket, address, service.clone())));
+            }
+        }
+    }
+
+    /// Reads the PROXY header. The connection then counts against the client that it names.
+    async fn serve_balancer(
+        self: Arc<Self>,
+        mut socket: TcpStream,
+        balancer: IpAddr,
+        ticket: Ticket,
+        service: Service,
+    ) -> io::Result<()> {
+        let header = ticket.wait(within(HANDSHAKE_TIMEOUT, proxy_protocol::read(&mut socket))).await;
+        let client = header.inspect_err(|error| {
+            // The health checks of a balancer often close the connection at once.
+            if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::TimedOut) {
+                self.failures.warn(format_args!("expected the PROXY protocol from {balancer}: {error}"));
+            }
+        })?;
+
+        let client = client.unwrap_or(balancer);
+        let ticket = self.connections.enter(limit_key(client));
+        ticket.wait(self.serve_client(socket, client, service)).await
+    }
+
+    async fn serve_client(
+        self: Arc<Self>,
+        socket: TcpStream,
+        client: IpAddr,
+        service: Service,
+    ) -> io::Result<()> {
+        match service {
+            Service::Http => self.serve_socket(socket, Peer::new(client, false), None).await,
+            Service::Https(tls) => self.serve_socket(socket, Peer::new(client, true), Some(tls)).await,
+            Service::Tcp(port) => {
+                tunnel::prepare(&socket)?;
+                Box::pin(self.serve_tcp(socket, client, port)).await;
+                Ok(())
+            }
         }
     }
 

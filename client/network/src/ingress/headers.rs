@@ -1,5 +1,6 @@
 //! Reads the origin of a request from its header, and rewrites the header for the backend.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use base64::Engine as _;
@@ -11,6 +12,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, Request, Version};
 use ipnet::IpNet;
 use proto::model::Route;
+use proto::model::route::AuthEndpoint;
 
 use super::body::Upload;
 use super::connection::Peer;
@@ -20,9 +22,11 @@ pub(super) const HTTPS_PORT: u16 = 443;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// The headers that apply to one connection (RFC 9110, section 7.6.1).
@@ -56,7 +60,39 @@ pub(super) enum Protocol {
     Http2,
 }
 
+/// Headers to replace, each with its new values. A header without values is removed.
+#[derive(Debug, Default)]
+pub(super) struct HeaderChanges(pub(super) Vec<(HeaderName, Vec<HeaderValue>)>);
+
+impl HeaderChanges {
+    /// Parses the headers of a route. `Host` is left out, because HTTP/2 has it in the URL.
+    pub(super) fn of(headers: &BTreeMap<String, String>) -> Self {
+        let parse = |(name, value): (&String, &String)| {
+            let values = if value.is_empty() { Vec::new() } else { vec![value.parse().ok()?] };
+            Some((name.parse().ok()?, values))
+        };
+        Self(headers.iter().filter(|(name, _)| *name != "host").filter_map(parse).collect())
+    }
+
+    pub(super) fn apply(&self, headers: &mut HeaderMap) {
+        for (name, values) in &self.0 {
+            // An application that reads `_` like `-` must not find the client's own value.
+            let plain = |byte| if b"_.".contains(&byte) { b'-' } else { byte };
+            remove_where(headers, |other| other.bytes().map(plain).eq(name.as_str().bytes().map(plain)));
+            headers.extend(values.iter().map(|value| (name.clone(), value.clone())));
+        }
+    }
+}
+
 impl Origin {
+    /// Returns the URL that the client has asked for.
+    pub(super) fn url(&self, target: &str) -> Vec<u8> {
+        let scheme = if self.is_https { "https://" } else { "http://" };
+        // A pattern must not be evaded with capitals or a final dot in the host.
+        let port = self.port.map(|port| format!(":{port}")).unwrap_or_default();
+        format!("{scheme}{}{port}{target}", self.host).into_bytes()
+    }
+
     /// Returns `None` for a request that is malformed, or that a backend could parse differently than the
     /// ingress.
     pub(super) fn of(head: &Parts, peer: &Peer, trusted: &[IpNet]) -> Option<Self> {
@@ -120,22 +156,26 @@ pub(super) fn forwarded(
     protocol: Protocol,
 ) -> Option<Request<Upload>> {
     let headers = &mut head.headers;
-    remove_hop_by_hop(headers);
-    remove_where(headers, |name| is_forged(name, origin.is_from_trusted_proxy));
-    add_origin(headers, origin, route)?;
-    // The ingress itself sends `100 Continue` when the backend reads the body.
-    headers.remove(header::EXPECT);
+    describe_origin(headers, origin)?;
+    if route.strip_prefix {
+        headers.insert(FORWARDED_PREFIX, route.prefix().parse().ok()?);
+    }
 
+    let authority = match route.request_headers.get("host") {
+        Some(host) => host.parse().ok()?,
+        None => origin.authority.clone(),
+    };
     let target = forwarded_target(route, head.uri.path_and_query()?.as_str());
     if protocol == Protocol::Http2 {
         headers.remove(header::HOST);
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        head.uri = format!("http://{}{target}", origin.authority.to_str().ok()?).try_into().ok()?;
+        let scheme = if route.backend_tls { "https" } else { "http" };
+        head.uri = format!("{scheme}://{}{target}", authority.to_str().ok()?).try_into().ok()?;
         head.version = Version::HTTP_2;
         return Some(Request::from_parts(head, body));
     }
 
-    headers.insert(header::HOST, origin.authority.clone());
+    headers.insert(header::HOST, authority);
     set_framing(headers, &body);
     // Trailers could add the headers that were removed above.
     headers.remove(header::TRAILER);
@@ -147,6 +187,30 @@ pub(super) fn forwarded(
     head.uri = target.try_into().ok()?;
     head.version = Version::HTTP_11;
     Some(Request::from_parts(head, body))
+}
+
+/// Returns the request that describes a client's request to the service in `forward_auth`.
+pub(super) fn for_approval(
+    head: &Parts,
+    origin: &Origin,
+    service: AuthEndpoint<'_>,
+) -> Option<Request<Upload>> {
+    let mut headers = head.headers.clone();
+    describe_origin(&mut headers, origin)?;
+    join_cookies(&mut headers)?;
+    headers.remove(header::CONTENT_LENGTH);
+    headers.remove(header::TRAILER);
+
+    // The service decides by these three, and a trusted proxy may have passed on a client's own values.
+    headers.insert(FORWARDED_HOST, origin.authority.clone());
+    headers.insert(FORWARDED_METHOD, head.method.as_str().parse().ok()?);
+    headers
+        .insert(FORWARDED_URI, HeaderValue::from_bytes(head.uri.path_and_query()?.as_str().as_bytes()).ok()?);
+    headers.insert(header::HOST, service.authority.parse().ok()?);
+
+    let mut request = Request::get(service.target).body(Upload::default()).ok()?;
+    *request.headers_mut() = headers;
+    Some(request)
 }
 
 /// Derives the HTTP/1.1 framing from the body as it was parsed, never from the client's header.
@@ -173,12 +237,18 @@ fn join_cookies(headers: &mut HeaderMap) -> Option<()> {
     Some(())
 }
 
-fn add_origin(headers: &mut HeaderMap, origin: &Origin, route: &Route) -> Option<()> {
+/// Replaces the headers about the client's connection with those of a proxy.
+fn describe_origin(headers: &mut HeaderMap, origin: &Origin) -> Option<()> {
+    remove_hop_by_hop(headers);
+    remove_where(headers, |name| is_forged(name, origin.is_from_trusted_proxy));
+    // The ingress itself sends `100 Continue` when the body is read.
+    headers.remove(header::EXPECT);
+
     let scheme = if origin.is_https { "https" } else { "http" };
     let usual_port = if origin.is_https { HTTPS_PORT } else { HTTP_PORT };
     let client = HeaderValue::try_from(origin.client.to_string()).ok()?;
 
-    // `insert` panics if the map is full, so reserve room for the six headers below.
+    // `insert` panics if the map is full, so reserve room for the headers below.
     headers.try_reserve(6).ok()?;
     headers.insert(FORWARDED_FOR, client.clone());
     headers.insert(REAL_IP, client);
@@ -186,9 +256,6 @@ fn add_origin(headers: &mut HeaderMap, origin: &Origin, route: &Route) -> Option
     // Existing values are kept. They come from a trusted proxy, because all others have been removed.
     headers.entry(FORWARDED_HOST).or_insert_with(|| origin.authority.clone());
     headers.entry(FORWARDED_PORT).or_insert_with(|| origin.port.unwrap_or(usual_port).into());
-    if route.strip_prefix {
-        headers.insert(FORWARDED_PREFIX, route.prefix().parse().ok()?);
-    }
     Some(())
 }
 
@@ -238,7 +305,7 @@ fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
 }
 
 /// Returns the comma-separated parts of all values of a header.
-fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+pub(super) fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim)
 }

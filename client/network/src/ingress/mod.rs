@@ -1,18 +1,25 @@
-//! The HTTP proxy of an ingress node. `docs/design/ingress.md` describes the design.
+//! The proxy of an ingress node. `docs/design/ingress.md` describes the design.
 //!
-//! A request passes through `connection`, `request`, `headers` and `backends`, in that order. `outcome` records it, and
-//! `probes` examines the copies whose requests have failed or are slow.
+//! A request passes through `connection`, `request`, `forward` and `backends`, in that order. `outcome` records it, and
+//! `probes` examines the copies whose requests have failed or are slow. `tcp` serves the TCP routes.
 
 mod access_log;
 mod backends;
 mod body;
+mod buffer;
+mod compress;
 mod connection;
+mod forward;
+mod forward_auth;
 mod headers;
 mod outcome;
 mod probes;
+mod proxy_protocol;
 mod request;
 mod routes;
 mod stall;
+mod sticky;
+mod tcp;
 #[cfg(test)]
 mod tests;
 
@@ -22,8 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use pki::tls::Credentials;
 use pki::tls::site::Sites;
-use pki::tls::{Credentials, TlsAcceptor};
 use pool::Pool;
 use proto::ingress::Config;
 use rustix::process::{Resource, getrlimit};
@@ -33,9 +40,11 @@ use tokio_util::task::TaskTracker;
 
 pub use self::access_log::AccessLog;
 use self::backends::Backends;
+pub use self::buffer::Spool;
+use self::connection::Service;
 use self::routes::Routes;
 use crate::proxy::Proxy;
-use crate::proxy::limits::{ConnectionSet, report_pools};
+use crate::proxy::limits::{ConnectionSet, Throttle, report_pools};
 use crate::tables::Tables;
 
 /// The limit on client connections, and on requests in progress. Each gets at most a quarter of the file descriptors.
@@ -53,7 +62,10 @@ const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Resources {
     pub http: std::net::TcpListener,
     pub https: Option<std::net::TcpListener>,
+    /// The ports of the TCP routes.
+    pub tcp: Vec<std::net::TcpListener>,
     pub access_log: AccessLog,
+    pub spool: Spool,
 }
 
 struct Ingress {
@@ -64,11 +76,15 @@ struct Ingress {
     backends: Arc<Backends>,
     https_port: Option<u16>,
     access_log: AccessLog,
+    spool: Spool,
     connections: ConnectionSet,
     requests_by_job: Pool,
     requests_by_route: Pool,
     requests_by_client: Pool,
     password_checks: Pool,
+    compressions: Pool,
+    /// Limits the log messages that clients can cause.
+    failures: Throttle,
     /// The connections of clients, including the upgraded ones.
     tasks: TaskTracker,
 }
@@ -84,26 +100,37 @@ pub async fn serve(
     resources: Resources,
     stop_accepting: CancellationToken,
 ) -> io::Result<()> {
-    let Resources { http, https, access_log } = resources;
-    let http = TcpListener::from_std(http)?;
-    let https = https.map(TcpListener::from_std).transpose()?;
+    let Resources { http, https, tcp, access_log, spool } = resources;
     let https_port = https.as_ref().and_then(|listener| Some(listener.local_addr().ok()?.port()));
-    let ingress = Arc::new(Ingress::new(tables, proxy.clone(), credentials, https_port, access_log));
+    let ingress = Arc::new(Ingress::new(tables, proxy.clone(), credentials, https_port, access_log, spool));
+
+    let mut listeners = vec![(TcpListener::from_std(http)?, Service::Http)];
+    if let Some(https) = https {
+        listeners.push((TcpListener::from_std(https)?, Service::Https(ingress.sites.clone().acceptor())));
+    }
+    for listener in tcp {
+        let port = listener.local_addr()?.port();
+        listeners.push((TcpListener::from_std(listener)?, Service::Tcp(port)));
+    }
 
     let serve = async {
         // Until then, a predecessor accepts the connections, or they wait in the backlog.
         proxy.settled().await;
 
-        let tls: TlsAcceptor = ingress.sites.clone().acceptor();
-        let listeners = [(http, None)].into_iter().chain(https.map(|listener| (listener, Some(tls))));
-        let accepting = listeners.map(|(listener, tls)| ingress.accept(listener, tls));
+        let accepting = listeners.into_iter().map(|(listener, service)| ingress.accept(listener, service));
         stop_accepting.run_until_cancelled(futures::future::join_all(accepting)).await;
 
         ingress.tasks.close();
         ingress.tasks.wait().await;
     };
 
-    let pools = [&ingress.requests_by_job, &ingress.requests_by_route, &ingress.requests_by_client];
+    let pools = [
+        &ingress.requests_by_job,
+        &ingress.requests_by_route,
+        &ingress.requests_by_client,
+        &ingress.spool.by_job,
+        &ingress.spool.by_client,
+    ];
     // The routes must be loaded before the first connection is accepted.
     tokio::select! {
         biased;
@@ -123,6 +150,7 @@ impl Ingress {
         credentials: Option<Credentials>,
         https_port: Option<u16>,
         access_log: AccessLog,
+        spool: Spool,
     ) -> Self {
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let capacity = (descriptors / 4).min(MAX_CONNECTIONS) as usize;
@@ -135,11 +163,14 @@ impl Ingress {
             backends: Arc::new(Backends::new(proxy, credentials)),
             https_port,
             access_log,
+            spool,
             connections: ConnectionSet::new(capacity),
             requests_by_job: Pool::new("ingress requests", capacity),
             requests_by_route: Pool::new("ingress requests by route", capacity).with_shares(ROUTE_SHARES),
             requests_by_client: Pool::new("ingress requests by client", capacity).with_shares(CLIENT_SHARES),
             password_checks: Pool::new("password checks", MAX_PASSWORD_CHECKS),
+            compressions: Pool::new("compressions", compress::MAX_COMPRESSIONS).with_shares(CLIENT_SHARES),
+            failures: Throttle::default(),
             tasks: TaskTracker::new(),
         }
     }
@@ -184,6 +215,7 @@ impl Ingress {
                 tokio::spawn(self.clone().examine(route, alloc));
             }
 
+            self.tables.set_problem("forward_auth", routes.first_problem());
             self.tables.set_problem("access log", self.access_log.problem());
             let message =
                 "the limit on ingress connections is reached; the client with the most loses its oldest";

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::Ingress;
 use super::access_log::Entry;
+use super::body::UploadError;
 use super::routes::ActiveRoute;
 
 /// nginx's status for a request that its client has given up.
@@ -25,6 +26,8 @@ pub(super) struct Outcome<'r> {
     pub(super) route: Option<&'r ActiveRoute>,
     /// Set once the request has passed the rules of its route.
     pub(super) visitor: Option<Visitor>,
+    /// The time of the first attempt to connect to a copy.
+    pub(super) held_since: Option<Instant>,
     /// `None` while no copy has received the request, and for the web UI.
     pub(super) delivery: Option<Delivery>,
     /// `None` until there is a response. On drop, it means that the client has given up.
@@ -38,6 +41,12 @@ pub(super) struct Outcome<'r> {
 pub(super) struct Delivery {
     pub(super) alloc: AllocId,
     pub(super) sent_at: Instant,
+}
+
+impl Delivery {
+    pub(super) fn to(alloc: AllocId) -> Self {
+        Self { alloc, sent_at: Instant::now() }
+    }
 }
 
 pub(super) struct Visitor {
@@ -58,6 +67,7 @@ impl<'r> Outcome<'r> {
             started: Instant::now(),
             route: None,
             visitor: None,
+            held_since: None,
             delivery: None,
             status: None,
             error: None,
@@ -66,6 +76,12 @@ impl<'r> Outcome<'r> {
 
     pub(super) fn alloc(&self) -> Option<AllocId> {
         self.delivery.map(|delivery| delivery.alloc)
+    }
+
+    /// Records a fault of the request's body, and returns the status for its client.
+    pub(super) fn fail_upload(&mut self, error: &UploadError) -> StatusCode {
+        self.error = Some(error.to_string());
+        error.status()
     }
 
     fn visit(&self) -> Option<Visit<'_>> {
@@ -91,8 +107,8 @@ impl<'r> Outcome<'r> {
 
         let mut has_failed = false;
         match self.status {
-            // The body was incomplete, so this answer is not the copy's.
-            Some(StatusCode::BAD_REQUEST) if self.error.is_some() => {}
+            // The body was incomplete or too large, so this answer is not the copy's.
+            Some(StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE) if self.error.is_some() => {}
             // A client may end a stream at any time, so this causes a probe but is no failure.
             None if is_stream => health.suspect(visit),
             status => has_failed = health.record(visit, status.map(u16::from), latency, now),

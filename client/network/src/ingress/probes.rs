@@ -18,10 +18,8 @@ use proto::units::show_duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Ingress;
-use super::backends::Sender;
 use super::body::{Upload, discard};
 use super::routes::ActiveRoute;
-use crate::proxy::UpstreamStream;
 
 /// The body of a response is read for this long, because a reset would fill the application's log with errors.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -102,10 +100,10 @@ impl Ingress {
         let target = route.target.as_ref().ok_or(Failure::Refused(Refusal::NotReady))?;
         let connected = self.proxy.connect_copy(target, &route.ports, alloc).await;
         let upstream = connected.map_err(Failure::Unreachable)?.map_err(Failure::Refused)?;
-        let stream = UpstreamStream::new(upstream);
 
-        let request = probe_request(&route.spec, path, version)?;
-        let mut sender = Sender::open(stream, version).await.map_err(protocol_error)?;
+        let mut request = probe_request(&route.spec, path, version)?;
+        route.request_headers.apply(request.headers_mut());
+        let mut sender = self.backends.open(&route.spec, upstream, version).await.map_err(protocol_error)?;
         let response = sender.send(request).await.map_err(|failure| protocol_error(failure.into_error()))?;
         let (head, mut body) = response.into_parts();
         check_body(&mut body).await?;

@@ -1,27 +1,28 @@
-//! Answers one request: finds its route, applies the route's rules, and forwards it.
+//! Answers one request: finds its route, and applies the route's rules.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::ingress::client::{contains, limit_key, visitor_key};
+use client_core::ingress::client::{contains, limit_key};
 use client_core::ingress::matching::{NoMatch, forwarded_target};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::upgrade::OnUpgrade;
-use hyper::{Method, Request, Response, StatusCode, Version};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, Request, Response, StatusCode};
 use pki::users::Users;
 use pool::Owner;
 use proto::model::RouteTls;
 use tokio::time::timeout;
 
 use super::access_log::Entry;
-use super::body::{Exchange, Reply, Upload};
-use super::connection::{BUFFER_BYTES, Peer};
-use super::headers::{self, HTTP_PORT, HTTPS_PORT, Origin, Protocol};
-use super::outcome::{Outcome, Visitor};
+use super::body::{Permits, Reply, Upload};
+use super::connection::Peer;
+use super::forward::Admitted;
+use super::forward_auth::Decision;
+use super::headers::{self, HTTP_PORT, HTTPS_PORT, HeaderChanges, Origin};
+use super::outcome::Outcome;
 use super::routes::{ActiveRoute, Routes};
 use super::{Ingress, stall};
 
@@ -29,7 +30,14 @@ const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 const PASSWORD_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error is the status of a page that the ingress writes itself.
-type Answer = Result<Response<Reply>, StatusCode>;
+pub(super) type Answer = Result<Response<Reply>, StatusCode>;
+
+/// A request, and the connection on which it has arrived.
+pub(super) struct Received {
+    pub(super) head: Parts,
+    pub(super) body: Upload,
+    pub(super) peer: Arc<Peer>,
+}
 
 impl Ingress {
     pub(super) async fn respond(
@@ -80,11 +88,16 @@ impl Ingress {
         })?;
         if route.spec.tls != RouteTls::None && !origin.is_https {
             let port = self.https_port_suffix(origin);
-            return redirect(&head, format!("https://{}{port}{}", origin.host, target(&head)));
+            let url = format!("https://{}{port}{}", origin.host, target(&head));
+            return redirect(&head, url.as_bytes(), true);
         }
 
         outcome.route = Some(route);
-        self.serve_route(route, head, body, origin, peer, outcome).await
+        let request = Received { head, body, peer };
+        let mut response =
+            self.serve_route(route, request, origin, outcome).await.unwrap_or_else(status_page);
+        route.response_headers.apply(response.headers_mut());
+        Ok(response)
     }
 
     /// Returns the `:PORT` for a redirect to HTTPS, or an empty string for the default port.
@@ -101,61 +114,58 @@ impl Ingress {
     async fn serve_route(
         &self,
         route: &ActiveRoute,
-        mut head: Parts,
-        mut body: Upload,
+        request: Received,
         origin: &Origin,
-        peer: Arc<Peer>,
         outcome: &mut Outcome<'_>,
     ) -> Answer {
-        if !route.spec.allow_ips.is_empty() && !contains(&route.spec.allow_ips, origin.client) {
-            return Err(StatusCode::FORBIDDEN);
-        }
-
-        let client = Owner::Address(limit_key(origin.client));
-        let unavailable = |_| StatusCode::SERVICE_UNAVAILABLE;
-        let permits = [
-            self.requests_by_client.try_acquire(&client, 1).map_err(|_| StatusCode::TOO_MANY_REQUESTS)?,
-            self.requests_by_route.try_acquire(&route.owner, 1).map_err(unavailable)?,
-            self.requests_by_job.try_acquire(&route.job, 1).map_err(unavailable)?,
-        ];
+        let head = &request.head;
+        let permits = self.admit(route, origin.client)?;
         if let Some(users) = &route.users {
-            Box::pin(self.authenticate(route, users.clone(), &head, &client)).await?;
+            Box::pin(self.authenticate(route, users.clone(), head, &owner_of(origin.client))).await?;
         }
-
         if route.is_stopped {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         }
+
+        let mut approval = HeaderChanges::default();
+        if let Some(auth) = &route.spec.forward_auth {
+            match Box::pin(self.ask_for_approval(route, auth, head, origin)).await {
+                Ok(Decision::Approved(headers)) => approval = headers,
+                Ok(Decision::Denied(response)) => return Ok(response),
+                Err(error) => {
+                    outcome.error = Some(error.to_string());
+                    return Err(StatusCode::BAD_GATEWAY);
+                }
+            }
+        }
+
         if let Some(url) = &route.spec.redirect {
-            let target = forwarded_target(&route.spec, target(&head));
-            return redirect(&head, format!("{}{target}", url.trim_end_matches('/')));
+            let target = forwarded_target(&route.spec, target(head));
+            return redirect(head, format!("{}{target}", url.trim_end_matches('/')).as_bytes(), true);
+        }
+        if !route.spec.redirect_rules.is_empty()
+            && let Some((url, is_permanent)) = route.redirect_of(&origin.url(target(head)))
+        {
+            return redirect(head, &url, is_permanent);
         }
 
-        let protocol = backend_protocol(route, &head)?;
-        let mut upgrade = head.extensions.remove::<OnUpgrade>();
-        if protocol != Protocol::WebSocket {
-            upgrade = None;
-        }
-        body.may_pause = protocol == Protocol::Http2;
-        if route.target.is_some() {
-            outcome.visitor = Some(visitor(&head, &body, origin, protocol));
-        }
+        self.forward(route, Admitted { request, origin, approval, permits }, outcome).await
+    }
 
-        let request =
-            headers::forwarded(head, body, origin, &route.spec, protocol).ok_or(StatusCode::BAD_REQUEST)?;
-        let (mut response, lease) = self.backends.send(route, request, outcome).await?;
-
-        let source = outcome.alloc().map(|alloc| (route.clone(), alloc));
-        let exchange = Box::new(Exchange { _lease: lease, permits: Arc::new(permits), _peer: peer, source });
-        headers::remove_hop_by_hop(response.headers_mut());
-        *response.version_mut() = Version::HTTP_11;
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(response.map(|body| Reply::Forwarded { body, exchange }));
+    /// Applies `allow_ips` and the limits. Fails with 403, 429 or 503.
+    pub(super) fn admit(&self, route: &ActiveRoute, client: IpAddr) -> Result<Permits, StatusCode> {
+        if !route.spec.allow_ips.is_empty() && !contains(&route.spec.allow_ips, client) {
+            return Err(StatusCode::FORBIDDEN);
         }
 
-        let upgrade = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
-        self.tasks.spawn(relay(upgrade, hyper::upgrade::on(&mut response), exchange));
-        headers::add_upgrade(response.headers_mut());
-        Ok(response.map(|_| Reply::Own(None)))
+        let unavailable = |_| StatusCode::SERVICE_UNAVAILABLE;
+        Ok([
+            self.requests_by_client
+                .try_acquire(&owner_of(client), 1)
+                .map_err(|_| StatusCode::TOO_MANY_REQUESTS)?,
+            self.requests_by_route.try_acquire(&route.owner, 1).map_err(unavailable)?,
+            self.requests_by_job.try_acquire(&route.job, 1).map_err(unavailable)?,
+        ])
     }
 
     /// Checks the basic authentication of a request. Fails with 401, or with 429 if too many checks are
@@ -193,39 +203,9 @@ impl Ingress {
     }
 }
 
-/// Returns the protocol to the backend, or 404 for a path that the route of the web UI does not offer.
-fn backend_protocol(route: &ActiveRoute, head: &Parts) -> Result<Protocol, StatusCode> {
-    if route.target.is_some() {
-        return Ok(Protocol::of(head));
-    }
-
-    // The servers' port also has the gRPC services of the cluster's members, which must stay unreachable.
-    let first_segment = head.uri.path().split('/').nth(1);
-    match first_segment {
-        Some("" | "ui" | "v1") => Ok(Protocol::Http2),
-        _ => Err(StatusCode::NOT_FOUND),
-    }
-}
-
-fn visitor(head: &Parts, body: &Upload, origin: &Origin, protocol: Protocol) -> Visitor {
-    let is_long_upload = body.size_hint().exact().is_none_or(|bytes| bytes > BUFFER_BYTES as u64);
-    Visitor {
-        client: visitor_key(origin.client),
-        method: head.method.clone(),
-        url: head.uri.path_and_query().cloned(),
-        is_page: head.method == Method::GET && protocol == Protocol::Http1 && head.uri.query().is_none(),
-        is_stream: body.may_pause || is_long_upload,
-    }
-}
-
-/// Forwards the bytes of a WebSocket until both sides have closed it, or the backend's node dies.
-async fn relay(client: OnUpgrade, backend: OnUpgrade, _exchange: Box<Exchange>) {
-    let Ok((client, backend)) = tokio::try_join!(client, backend) else { return };
-    let mut client = TokioIo::new(client);
-    let mut backend = TokioIo::new(backend);
-
-    // An error needs no handling, because both connections are closed after it.
-    tokio::io::copy_bidirectional(&mut client, &mut backend).await.ok();
+/// Returns the owner against whose share a client's requests count.
+pub(super) fn owner_of(client: IpAddr) -> Owner {
+    Owner::Address(limit_key(client))
 }
 
 /// Returns the key authorization of an HTTP-01 challenge (RFC 8555, section 8.3). It is only valid for the cluster's
@@ -244,10 +224,14 @@ fn target(head: &Parts) -> &str {
     head.uri.path_and_query().map_or("/", |target| target.as_str())
 }
 
-fn redirect(head: &Parts, location: String) -> Answer {
-    // After a 301, clients turn a POST into a GET.
-    let status =
-        if head.method.is_safe() { StatusCode::MOVED_PERMANENTLY } else { StatusCode::PERMANENT_REDIRECT };
+fn redirect(head: &Parts, location: &[u8], is_permanent: bool) -> Answer {
+    // After a 301 or a 302, clients turn a POST into a GET.
+    let status = match (head.method.is_safe(), is_permanent) {
+        (true, true) => StatusCode::MOVED_PERMANENTLY,
+        (true, false) => StatusCode::FOUND,
+        (false, true) => StatusCode::PERMANENT_REDIRECT,
+        (false, false) => StatusCode::TEMPORARY_REDIRECT,
+    };
 
     let mut response = status_page(status);
     let location = location.try_into().map_err(|_| StatusCode::BAD_REQUEST)?;

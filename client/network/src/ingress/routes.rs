@@ -12,8 +12,11 @@ use pool::{Owner, Pool};
 use proto::catalog::{Catalog, GroupKey, Selector, Target};
 use proto::ids::AllocId;
 use proto::ingress::{Config, RouteEntry, Traffic, TrafficByRoute, TrafficReport};
-use proto::model::{Route, RouteTls};
+use proto::model::{RedirectRule, Route, RouteTls};
 use proto::time::boottime;
+use regex::bytes::Regex;
+
+use super::headers::HeaderChanges;
 
 pub(super) struct Routes {
     pub(super) config: Arc<Config>,
@@ -37,6 +40,12 @@ pub(super) struct RouteState {
     pub(super) job: Owner,
     /// `None` without `basic_auth`.
     pub(super) users: Option<Arc<Users>>,
+    pub(super) request_headers: HeaderChanges,
+    pub(super) response_headers: HeaderChanges,
+    /// The compiled patterns of `spec.redirect_rules`.
+    redirects: Vec<(Regex, RedirectRule)>,
+    /// Why the last request has failed, if the cause was neither its client nor a copy.
+    problem: Mutex<Option<String>>,
     /// The checks that run or are next, by client.
     pub(super) password_checks: Pool,
     /// The responses that have not been reported. The same route of the next configuration shares them.
@@ -67,9 +76,13 @@ impl Routes {
         self.by_name.get(name)
     }
 
+    pub(super) fn first_problem(&self) -> Option<String> {
+        self.iter().find_map(|route| route.problem.lock().clone())
+    }
+
     /// Passes the current copies of each route to its health.
     pub(super) fn set_copies(&self, catalog: &Catalog) {
-        for route in self.iter().filter(|route| route.spec.redirect.is_none()) {
+        for route in self.iter().filter(|route| route.spec.redirect.is_none() && route.spec.tcp.is_none()) {
             if let Some(target) = &route.target
                 && let Some(group) = catalog.groups().get(&target.group)
             {
@@ -164,6 +177,10 @@ impl RouteState {
             None => Arc::new(Mutex::new(RouteHealth::new(entry.route.path.clone()))),
         };
 
+        let spec = &entry.route;
+        // The leader has compiled the same patterns.
+        let compile = |rule: &RedirectRule| Some((rule.pattern().ok()?, rule.clone()));
+
         Self {
             spec: entry.route.clone(),
             ports: entry.route.port.iter().chain(&entry.earlier_ports).cloned().collect(),
@@ -172,10 +189,27 @@ impl RouteState {
             owner: Owner::Route(entry.route.name()),
             job,
             users,
+            request_headers: HeaderChanges::of(&spec.request_headers),
+            response_headers: HeaderChanges::of(&spec.response_headers),
+            redirects: spec.redirect_rules.iter().filter_map(compile).collect(),
+            problem: Mutex::default(),
             password_checks: Pool::new("password checks", super::MAX_PASSWORD_CHECKS),
             traffic: before.map(|route| route.traffic.clone()).unwrap_or_default(),
             health,
         }
+    }
+
+    /// Returns the new URL from the first redirect rule that changes `url`, and whether that rule is permanent.
+    pub(super) fn redirect_of(&self, url: &[u8]) -> Option<(Vec<u8>, bool)> {
+        self.redirects.iter().find_map(|(pattern, rule)| {
+            let new = pattern.replace(url, rule.to.as_bytes());
+            (*new != *url).then(|| (new.into_owned(), rule.permanent))
+        })
+    }
+
+    pub(super) fn set_problem(&self, error: Option<&std::io::Error>) {
+        *self.problem.lock() =
+            error.map(|error| format!("route {} fails requests: {error}", self.spec.name()));
     }
 
     pub(super) fn health(&self) -> MutexGuard<'_, RouteHealth> {

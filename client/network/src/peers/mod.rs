@@ -139,6 +139,8 @@ pub struct Order {
     pub turn: usize,
     /// The copies to try last. `None` means those with a fault in the catalog.
     pub ejected: Option<Vec<AllocId>>,
+    /// The copies to try first, unless they have a fault.
+    pub preferred: Vec<AllocId>,
 }
 
 #[derive(Debug)]
@@ -346,7 +348,11 @@ impl Peers {
         }
 
         let is_late = |node| link(node).is_some_and(|link| link.is_late());
-        let chosen = balance::choose(&candidates, tried, order.turn, is_late)?;
+        let is_preferred = |copy: &&Candidate| {
+            order.preferred.contains(&copy.alloc) && copy.rank == 0 && tried.is_empty() && !is_late(copy.node)
+        };
+        let preferred = candidates.iter().find(is_preferred).copied();
+        let chosen = preferred.or_else(|| balance::choose(&candidates, tried, order.turn, is_late))?;
         Some((chosen, link(chosen.node).cloned()))
     }
 

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::allocs::Allocs;
+pub use self::sockets::try_port;
 use self::sockets::{PROXY_PORT, Sockets};
 use crate::control::{self, Request, Settings, Started};
 use crate::proxy::Proxy;
@@ -44,6 +45,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The log is emptied when it exceeds this size.
 const MAX_LOG_BYTES: i64 = 1 << 20;
+
+/// The directory for buffered uploads, in the control directory.
+const UPLOADS: &str = "uploads";
 
 #[derive(Debug)]
 struct Process {
@@ -211,8 +215,10 @@ impl Process {
 
         match sockets {
             Sockets::Names { dns, proxy, tunnel } => self.serve_names(dns, proxy, tunnel, predecessors).await,
-            Sockets::Ingress { http, https } => {
-                let resources = ingress::Resources { http, https, access_log: ingress::AccessLog::open()? };
+            Sockets::Ingress { http, https, tcp } => {
+                let access_log = ingress::AccessLog::open()?;
+                let spool = ingress::Spool::open(Path::new(UPLOADS))?;
+                let resources = ingress::Resources { http, https, tcp, access_log, spool };
                 confine::drop_root()?;
 
                 let serving = tokio::spawn(ingress::serve(

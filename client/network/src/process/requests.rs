@@ -84,6 +84,7 @@ impl Process {
                 Request::Credentials { identity, trust } => {
                     self.set_credentials(&String::from_utf8_lossy(&identity.0), &trust)
                 }
+                Request::InSession => self.tables.confirm_catalog(),
                 Request::Synced => self.synced.cancel(),
                 Request::Quit => self.quit.cancel(),
                 Request::Wait(number, condition) => {

@@ -1,11 +1,13 @@
 //! The listening sockets. A new process receives them from its predecessor, so that an upgrade refuses no connection.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
+use proto::model::Route;
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags,
@@ -22,26 +24,24 @@ pub(super) const PROXY_PORT: u16 = 4654;
 /// The kernel lowers this to `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
 
-/// DNS over UDP and TCP, the proxy, and the tunnel.
-const MAX_SOCKETS: usize = 4;
+/// An ingress process has the most: HTTP, HTTPS and the TCP routes. The kernel passes up to 253 in one message.
+const MAX_SOCKETS: usize = 2 + Route::MAX_TCP_ROUTES;
 
 /// `tunnel` is `None` in a cluster without TLS.
 #[derive(Debug)]
 pub(super) enum Sockets {
     Names { dns: dns::Sockets, proxy: TcpListener, tunnel: Option<TcpListener> },
-    Ingress { http: TcpListener, https: Option<TcpListener> },
+    Ingress { http: TcpListener, https: Option<TcpListener>, tcp: Vec<TcpListener> },
 }
 
 impl Sockets {
     /// Binds the sockets that `inherited` lacks. It is empty, or the [`Self::descriptors`] of a predecessor.
     pub(super) fn complete(inherited: Vec<OwnedFd>, settings: &Settings) -> Result<Self, Started> {
-        let mut inherited = inherited.into_iter();
-        if let Some(IngressAddresses { http, https }) = settings.ingress {
-            let http = listener(inherited.next(), http)?;
-            let https = https.map(|address| listener(inherited.next(), address)).transpose()?;
-            return Ok(Self::Ingress { http, https });
+        if let Some(addresses) = settings.ingress {
+            return Self::complete_ingress(inherited, addresses, &settings.tcp_ports);
         }
 
+        let mut inherited = inherited.into_iter();
         let dns = match inherited.next().zip(inherited.next()) {
             Some((udp, tcp)) => dns::Sockets { udp: udp.into(), tcp: tcp.into() },
             None => dns::bind().map_err(|error| Started::Failed(error.to_string()))?,
@@ -54,13 +54,29 @@ impl Sockets {
         Ok(Self::Names { dns, proxy, tunnel })
     }
 
-    /// Returns duplicates of the sockets, for a successor. [`Self::complete`] relies on their order.
+    fn complete_ingress(
+        inherited: Vec<OwnedFd>,
+        IngressAddresses { http, https }: IngressAddresses,
+        tcp_ports: &BTreeSet<u16>,
+    ) -> Result<Self, Started> {
+        let with_port = |socket: TcpListener| Some((socket.local_addr().ok()?.port(), socket.into()));
+        let mut by_port: BTreeMap<u16, OwnedFd> =
+            inherited.into_iter().map(TcpListener::from).filter_map(with_port).collect();
+        let mut open = |address: SocketAddr| listener(by_port.remove(&address.port()), address);
+
+        let tcp = tcp_ports.iter().map(|port| open((http.ip(), *port).into())).collect::<Result<_, _>>()?;
+        Ok(Self::Ingress { http: open(http)?, https: https.map(open).transpose()?, tcp })
+    }
+
+    /// Returns duplicates of the sockets, for a successor. [`Self::complete`] relies on the order of those for names.
     pub(super) fn descriptors(&self) -> io::Result<Arc<[OwnedFd]>> {
         let (required, optional) = match self {
             Self::Names { dns, proxy, tunnel } => {
                 (vec![dns.udp.as_fd(), dns.tcp.as_fd(), proxy.as_fd()], tunnel)
             }
-            Self::Ingress { http, https } => (vec![http.as_fd()], https),
+            Self::Ingress { http, https, tcp } => {
+                (tcp.iter().chain([http]).map(TcpListener::as_fd).collect(), https)
+            }
         };
         let sockets = required.into_iter().chain(optional.as_ref().map(TcpListener::as_fd));
         sockets.map(|socket| socket.try_clone_to_owned()).collect()
@@ -98,6 +114,14 @@ pub(super) async fn inherit(predecessor: &mut UnixStream) -> io::Result<Vec<Owne
 
     let fds = predecessor.async_io(Interest::READABLE, receive).await?;
     if fds.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(fds) }
+}
+
+/// Finds out whether a new process could listen on an address.
+///
+/// # Errors
+/// What that process would report.
+pub fn try_port(address: SocketAddr) -> Result<(), Started> {
+    listener(None, address).map(drop)
 }
 
 /// Returns `inherited` if it has this address, and otherwise a new socket. On a host without IPv6, `[::]` is `0.0.0.0`.

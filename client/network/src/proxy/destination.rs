@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use client_core::names::access::{self, Connect, PortRef, Refusal};
 use parking_lot::Mutex;
+use pki::tls::PeerId;
 use proto::catalog::{Selector, Target};
 use proto::ids::AllocId;
 use tokio::net::TcpStream;
@@ -18,7 +19,9 @@ use crate::tunnel;
 
 /// The only copy of a group is drained once its connections have been idle for this long.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The other node may have learned of a placement or a route before this one.
+const PLACEMENT_WAIT: Duration = Duration::from_secs(5);
 
 /// The time of an allocation's last transfer. Each open connection to the allocation holds one reference.
 #[derive(Debug)]
@@ -59,6 +62,34 @@ impl Usage {
 }
 
 impl Proxy {
+    /// Checks that another node may connect as the caller in its request, so that a stolen key cannot pose as any job.
+    pub(super) async fn verify_caller(&self, peer: PeerId, request: &Connect) -> Result<(), Refusal> {
+        let tables = &self.0.tables;
+        let group = tables.allocs.borrow().get(&request.alloc).ok_or(Refusal::NotReady)?.group.clone();
+        let is_permitted = || {
+            let catalog = tables.catalog.borrow();
+            if peer.is_ingress {
+                return access::is_routed(&catalog, peer.node, &group, request);
+            }
+            // A node without servers does not learn of new placements, and must not lock their tasks out.
+            access::is_placed(&catalog, peer.node, request) || !tables.is_catalog_current()
+        };
+
+        let started = Instant::now();
+        while !is_permitted() {
+            if started.elapsed() >= PLACEMENT_WAIT {
+                let Connect { caller, .. } = request;
+                let node = peer.node;
+                self.0.denials.warn(format_args!(
+                    "denied node {node} a connection as job `{caller}`, which it does not run"
+                ));
+                return Err(Refusal::NotPlaced);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Checks readiness and access, and connects to the allocation. Callers on all nodes pass through this function.
     pub(super) async fn connect_locally(&self, request: &Connect) -> Result<Upstream, Refusal> {
         let (addresses, activity) = {
@@ -143,7 +174,7 @@ impl Proxy {
             if idle >= IDLE_AFTER && self.0.peers.candidates(&target).iter().all(|copy| copy.alloc == alloc) {
                 return;
             }
-            sleep(DRAIN_POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

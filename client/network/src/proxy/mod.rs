@@ -14,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::names::access::{Connect, PortRef, Refusal};
+use client_core::names::access::{Connect, Refusal};
 use destination::Usage;
 use limits::{ConnectionSet, Limits, MAX_UNIDENTIFIED, Throttle, Ticket};
 use pki::tls::{Credentials, PeerId, PeerTls};
@@ -216,8 +216,11 @@ impl Proxy {
         let serve = async {
             match &request {
                 Request::Link => self.serve_link(&mut stream, &node, peer, &stop_links).await,
+                Request::Transfer(_) if peer.is_ingress => {
+                    answer::<()>(&mut stream, Err(Refusal::Denied)).await;
+                }
                 Request::Transfer(id) => self.serve_transfer(&mut stream, &node, *id).await,
-                Request::Connect(request) => self.serve_connect(&mut stream, &node, request).await,
+                Request::Connect(request) => self.serve_connect(&mut stream, &node, peer, request).await,
             }
         };
         reset.run_until_cancelled(serve).await;
@@ -257,15 +260,15 @@ impl Proxy {
         copy_bidirectional_with_sizes(stream, &mut agent, CHUNK, CHUNK).await.ok();
     }
 
-    async fn serve_connect(&self, stream: &mut Stream, node: &Owner, request: &Connect) {
-        let pools = match request.port {
-            PortRef::Number(_) => &self.0.limits.names,
-            PortRef::Names(_) => &self.0.limits.routes,
-        };
+    async fn serve_connect(&self, stream: &mut Stream, node: &Owner, peer: PeerId, request: &Connect) {
+        let pools = if peer.is_ingress { &self.0.limits.routes } else { &self.0.limits.names };
         let open = async {
-            let by_node = pools.by_node.try_acquire(node, 1);
+            let by_node = pools.by_node.try_acquire(node, 1).map_err(|_| Refusal::Busy)?;
+            // This comes before the job's share, which a node without that job must not use up.
+            self.verify_caller(peer, request).await?;
+
             let by_job = pools.by_job.try_acquire(&Owner::Job(request.caller.clone()), 1);
-            let permits = by_node.ok().zip(by_job.ok()).ok_or(Refusal::Busy)?;
+            let permits = (by_node, by_job.map_err(|_| Refusal::Busy)?);
             Ok((self.connect_locally(request).await?, permits))
         };
         let opened = Box::pin(open).await;

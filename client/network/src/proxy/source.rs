@@ -90,7 +90,7 @@ impl Proxy {
         let peers = &self.0.peers;
         let address = *destination.ip();
         let started = Instant::now();
-        let order = Order { turn: peers.next_turn(&target), ejected: None };
+        let order = Order { turn: peers.next_turn(&target), ..Order::default() };
 
         // A connection is *held* if its address has lost its last copy but is still live. It keeps retrying
         // even after a new copy is ready, because a copy without a check is ready before it listens.

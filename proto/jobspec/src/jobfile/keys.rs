@@ -76,6 +76,8 @@ levels! {
     Logs: "`logs`", task::LOGS_KEYS;
     Port: "a port", ports::PORT_KEYS;
     Route: "a route", routes::ROUTE_KEYS;
+    Redirect: "a redirect", routes::REDIRECT_KEYS;
+    ForwardAuth: "`forward_auth`", routes::FORWARD_AUTH_KEYS;
     Tls: "`tls`", routes::TLS_KEYS;
     Dependency: "a dependency", depends::DEPENDENCY_KEYS;
     Affinity: "an affinity", placement::AFFINITY_KEYS;

@@ -203,7 +203,7 @@ fn check_job(report: &mut Report, job: &Job, parses: bool) {
                 placement::check(report, groups.key(name), &group.placement, &mut valid_expressions);
             }
         }
-        routes::check(report, groups, job);
+        routes::check(report, groups, job, parses);
         if parses {
             task::check_templates(report, job);
         }

@@ -173,6 +173,12 @@ impl Credentials {
         self.0.certificate.load().as_ref().map(|identity| identity.secret_pem())
     }
 
+    /// Like [`Self::secret_pem`], for an ingress process. See [`Identity::delegated_pem`].
+    #[must_use]
+    pub fn delegated_pem(&self) -> Option<String> {
+        self.0.certificate.load().as_ref()?.delegated_pem().ok()
+    }
+
     pub(super) fn trust(&self) -> Arc<Trust> {
         self.0.trust.load_full()
     }

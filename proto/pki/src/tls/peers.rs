@@ -15,10 +15,10 @@ use rustls::client::Resumption;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{Error, ServerConfig};
+use rustls::{CertificateError, DistinguishedName, Error, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 /// Either side of a connection between two agents.
 pub use tokio_rustls::TlsStream as PeerStream;
@@ -41,6 +41,8 @@ pub struct PeerId {
     pub node: NodeId,
     /// The hash of the public key. A node that has enrolled again has a new key, but its old certificate stays valid.
     pub key: [u8; 32],
+    /// Whether the peer is the node's ingress process, which has only a delegated key.
+    pub is_ingress: bool,
 }
 
 /// Opens and accepts connections between agents. The caller must limit the duration and number of handshakes.
@@ -103,8 +105,8 @@ impl PeerTls {
     }
 
     fn peer_of<T>(&self, stream: &PeerStream<T>) -> io::Result<PeerId> {
-        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let presented = presented.ok_or_else(|| io::Error::other("the peer has no certificate"))?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let presented = chain.last().ok_or_else(|| io::Error::other("the peer has no certificate"))?;
         let info = certificate::read(presented).map_err(io::Error::other)?;
         let problem = if info.member.role != Role::Agent {
             "is not an agent"
@@ -113,7 +115,7 @@ impl PeerTls {
         } else if self.credentials.is_revoked(info.member.id) {
             "has been revoked"
         } else {
-            return Ok(PeerId { node: NodeId(info.member.id), key: info.key });
+            return Ok(PeerId { node: NodeId(info.member.id), key: info.key, is_ingress: chain.len() > 1 });
         };
         Err(io::Error::other(format!("the peer, {}, {problem}", info.member)))
     }
@@ -136,7 +138,7 @@ impl PeerTls {
         let resolver = Arc::new(SingleCertAndKey::from(key.clone()));
         let mut server = ServerConfig::builder_with_provider(PROVIDER.clone())
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(verifier.clone())
+            .with_client_cert_verifier(Arc::new(AcceptsDelegation(verifier.clone())))
             .with_cert_resolver(resolver.clone());
         server.alpn_protocols = vec![PROTOCOL.to_vec()];
         server.ticketer = Ticketer::new()?;
@@ -154,6 +156,37 @@ impl std::fmt::Debug for PeerTls {
     }
 }
 
+/// Verifies the connecting side, which presents a member's certificate, or a delegation followed by one.
+#[derive(Debug)]
+struct AcceptsDelegation(Arc<ClientVerifier>);
+
+impl ClientCertVerifier for AcceptsDelegation {
+    fn client_auth_mandatory(&self) -> bool {
+        self.0.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        first: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        match others {
+            [] => self.0.verify_client_cert(first, &[], now),
+            [member] if certificate::is_delegated_by(first, member) => {
+                self.0.verify_client_cert(member, &[], now)
+            }
+            _ => Err(CertificateError::BadSignature.into()),
+        }
+    }
+
+    checks_signatures!();
+}
+
 /// Verifies the certificate of the accepting side as a client certificate.
 #[derive(Debug)]
 struct AsClient(Arc<ClientVerifier>);
@@ -162,11 +195,15 @@ impl ServerCertVerifier for AsClient {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
+        others: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        // The peer's identity is read from its last certificate.
+        if !others.is_empty() {
+            return Err(CertificateError::UnknownIssuer.into());
+        }
         self.0.verify_client_cert(certificate, &[], now).map(|_| ServerCertVerified::assertion())
     }
 
@@ -180,6 +217,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::Identity;
     use crate::testing::{self, credentials, member};
     use crate::tls::{ExpectedServer, explain};
 
@@ -232,6 +270,36 @@ mod tests {
         let member = credentials(&ca, Role::Agent, "b", 2).connector(ExpectedServer::default());
         let (_, result) = tokio::join!(accept(), member.connect(TcpStream::connect(address).await.unwrap()));
         assert!(explain(&result.unwrap_err()).is_some());
+    }
+
+    #[tokio::test]
+    async fn delegated_key_passes_only_for_the_ingress_of_its_own_node() {
+        let ca = testing::ca();
+        let agent = |id| credentials(&ca, Role::Agent, "a", id);
+        let from_pem =
+            |pem: &str| Credentials::for_member(Identity::from_pem(pem).unwrap(), testing::trust(&ca));
+        let pem = agent(1).delegated_pem().unwrap();
+        let (ingress, server) = (PeerTls::new(from_pem(&pem)), PeerTls::new(agent(2)));
+
+        // The second connection resumes the session.
+        for _ in 0..2 {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let (accepted, connected) =
+                tokio::join!(server.accept(far), ingress.connect(near, NodeId(2), None));
+            let (mut stream, peer) = accepted.unwrap();
+            assert_eq!((peer.node, peer.is_ingress), (NodeId(1), true));
+            stream.write_u8(0).await.unwrap();
+            connected.unwrap().read_u8().await.unwrap();
+        }
+        assert!(call(&server, &ingress, 1).await.is_err(), "it cannot accept tunnels");
+
+        let certificate_of = |pem: &str| pem[pem.find("-----BEGIN CERTIFICATE").unwrap()..].to_owned();
+        let forged = pem.replace(&certificate_of(&pem), &certificate_of(&agent(3).secret_pem().unwrap()));
+        assert!(call(&PeerTls::new(from_pem(&forged)), &server, 2).await.is_err());
+
+        let chain = from_pem(&pem).key().unwrap().cert.clone();
+        let of_servers = ClientVerifier(credentials(&ca, Role::Server, "s", 9));
+        assert!(of_servers.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).is_err());
     }
 
     #[tokio::test]

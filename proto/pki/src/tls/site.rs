@@ -1,20 +1,26 @@
 //! Certificates for browsers and other clients that do not trust the cluster's CA.
 
 use std::collections::HashMap;
+use std::io;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use proto::model::route::wildcard_of;
 use proto::time::Timestamp;
+use rustls::ClientConfig;
 use rustls::ServerConfig;
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer, ServerName};
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use x509_parser::extensions::GeneralName;
 
+use super::connect::AcceptAnyCertificate;
 use super::{PROTOCOLS, PROVIDER};
 use crate::certificate::timestamp;
 
@@ -106,6 +112,41 @@ impl ResolvesServerCert for Sites {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let (all, name) = (self.0.load(), hello.server_name()?.trim_end_matches('.'));
         Some(all.get(name).or_else(|| all.get(&wildcard_of(name)?))?.key.clone())
+    }
+}
+
+/// Connects to the copies of a route with `backend_tls`. It accepts any certificate, because the connection already
+/// leads to a socket of the right allocation.
+pub struct BackendTls {
+    http1: TlsConnector,
+    http2: TlsConnector,
+}
+
+impl Default for BackendTls {
+    fn default() -> Self {
+        let connector = |protocol: &[u8]| {
+            let config =
+                ClientConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
+            let config = config.expect("the provider has both versions").dangerous();
+            let mut config =
+                config.with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate)).with_no_client_auth();
+            config.alpn_protocols = vec![protocol.to_vec()];
+            TlsConnector::from(Arc::new(config))
+        };
+        Self { http1: connector(b"http/1.1"), http2: connector(b"h2") }
+    }
+}
+
+impl BackendTls {
+    /// Performs the handshake, with `host` as the server name. The caller must limit its duration.
+    pub async fn connect<T>(&self, host: &str, is_http2: bool, stream: T) -> io::Result<TlsStream<T>>
+    where
+        T: AsyncRead + AsyncWrite + Unpin,
+    {
+        let without_port = host.split(':').next().unwrap_or_default();
+        let name = ServerName::try_from(without_port.to_owned()).map_err(io::Error::other)?;
+        let connector = if is_http2 { &self.http2 } else { &self.http1 };
+        connector.connect(name, stream).await
     }
 }
 

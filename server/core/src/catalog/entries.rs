@@ -6,16 +6,24 @@ use proto::catalog::{CopyEntry, CopyFault, GroupEntry, GroupKey, NodeEntry, Serv
 use proto::ids::{AllocId, NodeId};
 use proto::model::{AllocState, CheckResult, Desired, Group, Network, ReplicationRole, Service, TaskPhase};
 
+use super::OneOffs;
+use super::ingress::earlier_ports;
 use crate::state::{Alloc, State};
 
 /// Returns `None` for a revoked node, because the other nodes accept tunnels from every node in the catalog.
-pub(super) fn node_entry(state: &State, id: NodeId) -> Option<NodeEntry> {
+pub(super) fn node_entry(state: &State, id: NodeId, one_offs: &OneOffs) -> Option<NodeEntry> {
     if state.credentials.revoked.contains_key(&id.0) {
         return None;
     }
 
     let node = state.nodes.get(&id)?;
+    let placed = state.allocs_on(node).filter(|alloc| !alloc.is_terminal()).map(|alloc| &*alloc.job);
+    let unknown = node.unknown_allocs().map(|unknown| &unknown.origin.job);
+    let one_off = one_offs.iter().filter(|(host, _)| *host == id).map(|(_, job)| job);
+
     Some(NodeEntry {
+        jobs: placed.chain(unknown).chain(one_off).cloned().collect(),
+        is_ingress: state.ingress.settings.nodes.contains(&id),
         name: node.identity.name.clone(),
         address: node.identity.address.clone(),
         tunnel_port: node.identity.tunnel_port(),
@@ -32,6 +40,8 @@ pub(super) fn group_entry(state: &State, key: &GroupKey) -> Option<GroupEntry> {
         return None;
     }
 
+    let routes = spec.into_iter().flat_map(|spec| &spec.routes);
+    let auth_ports = routes.filter_map(|route| route.forward_auth.as_ref()?.endpoint());
     Some(GroupEntry {
         address: addresses.map(|(address, _)| address),
         slots: addresses.map(|(_, slots)| slots.to_vec()).unwrap_or_default(),
@@ -41,8 +51,18 @@ pub(super) fn group_entry(state: &State, key: &GroupKey) -> Option<GroupEntry> {
         cluster_networks: spec.map(cluster_networks).unwrap_or_default(),
         service_names: spec.into_iter().flat_map(|spec| spec.service_names(&key.job, &key.group)).collect(),
         allow_from: spec.map(|spec| spec.access.allow_from.clone()).unwrap_or_default(),
+        routed_ports: routed_ports(state, key),
+        auth_ports: auth_ports.map(|endpoint| endpoint.port).collect(),
         ..GroupEntry::default()
     })
+}
+
+fn routed_ports(state: &State, key: &GroupKey) -> BTreeSet<String> {
+    let Some(record) = state.jobs.get(&key.job) else { return BTreeSet::new() };
+    let Some(spec) = record.spec(&key.group) else { return BTreeSet::new() };
+
+    let earlier = spec.routes.iter().flat_map(|route| earlier_ports(record, &key.group, route));
+    spec.routed_ports().into_iter().map(str::to_owned).chain(earlier).collect()
 }
 
 fn private_networks(group: &Group) -> BTreeSet<String> {

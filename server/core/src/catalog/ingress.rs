@@ -29,7 +29,7 @@ pub fn ports(node: &NodeRecord) -> Vec<u16> {
     if node.is_up() { node.identity.ingress_ports() } else { Vec::new() }
 }
 
-/// Returns the routes of the current job versions and of the web UI, ordered by host and path. A stopped job keeps its
+/// Returns the routes of the current job versions and of the web UI, ordered by host and path, with the TCP routes last. A stopped job keeps its
 /// routes, because their requests would otherwise match a shorter path with other rules.
 #[must_use]
 pub fn routes(state: &State) -> Vec<RouteEntry> {
@@ -52,13 +52,13 @@ pub fn routes(state: &State) -> Vec<RouteEntry> {
     if is_localhost(state) {
         move_to_localhost(&mut all);
     }
-    all.sort_by(|one, other| (&one.route.host, &one.route.path).cmp(&(&other.route.host, &other.route.path)));
+    all.sort_by_cached_key(|RouteEntry { route, .. }| (route.tcp, route.host.clone(), route.path.clone()));
     all
 }
 
 /// Returns the names that the route's port had in earlier versions, newest first. Only a route with the same rules
 /// counts, because the old port would otherwise lose its protection.
-fn earlier_ports(record: &JobRecord, group: &str, route: &Route) -> Vec<String> {
+pub(super) fn earlier_ports(record: &JobRecord, group: &str, route: &Route) -> Vec<String> {
     let mut ports: Vec<&str> = record
         .versions
         .iter()
@@ -72,20 +72,19 @@ fn earlier_ports(record: &JobRecord, group: &str, route: &Route) -> Vec<String> 
     ports.into_iter().skip(1).map(str::to_owned).collect()
 }
 
-/// Returns whether two routes differ at most in their port, TLS setting and timeout.
+/// Returns whether two routes admit the same requests, and forward them in the same form.
 fn has_same_rules(old: &Route, new: &Route) -> bool {
-    // Most routes differ in their host, which saves the clone.
-    if old.host != new.host {
-        return false;
-    }
-    *old == Route { port: old.port.clone(), tls: old.tls.clone(), timeout: old.timeout, ..new.clone() }
+    (&old.host, &old.path, old.exact, old.tcp) == (&new.host, &new.path, new.exact, new.tcp)
+        && (&old.allow_ips, &old.basic_auth, &old.forward_auth)
+            == (&new.allow_ips, &new.basic_auth, &new.forward_auth)
+        && (old.strip_prefix, old.backend_tls) == (new.strip_prefix, new.backend_tls)
 }
 
 /// Turns `shop.example.com` into `shop.localhost`, or into `shop.example.com.localhost` if that is ambiguous.
 fn move_to_localhost(entries: &mut [RouteEntry]) {
     let hosts: BTreeSet<String> = entries.iter().map(|entry| entry.route.host.clone()).collect();
     let first_label = |host: &str| host.split('.').next().unwrap_or_default().to_owned();
-    for RouteEntry { route, .. } in entries {
+    for RouteEntry { route, .. } in entries.iter_mut().filter(|entry| entry.route.tcp.is_none()) {
         let label = first_label(&route.host);
         let is_unique = hosts.iter().filter(|host| first_label(host) == label).count() == 1;
         if route.host.rsplit('.').next() != Some("localhost") {
@@ -114,6 +113,7 @@ pub fn config(state: &State) -> Config {
 
     Config {
         trusted_proxies: ingress.settings.trusted_proxies.clone(),
+        proxy_protocol: ingress.settings.proxy_protocol.clone(),
         access_log: ingress.settings.access_log,
         thumbprint: ingress.account.as_ref().map(|account| account.thumbprint.clone()),
         servers: Vec::new(),

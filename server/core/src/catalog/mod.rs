@@ -17,7 +17,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use proto::catalog::{CopyEntry, GroupKey, Update};
 use proto::encoding::encode;
-use proto::ids::{AllocId, NodeId};
+use proto::ids::{AllocId, JobKey, NodeId};
 
 use crate::state::{Addresses, Alloc, JobRecord, State};
 
@@ -25,6 +25,9 @@ use crate::state::{Addresses, Alloc, JobRecord, State};
 /// repeats the tags and metadata of its group, so one job could otherwise make the catalog too large to send.
 const LARGE_CATALOG_BYTES: usize = 32 << 20;
 const LARGE_ROW_BYTES: usize = 1 << 10;
+
+/// The node and the job of each running one-off task. The state has no record of them.
+pub type OneOffs = BTreeSet<(NodeId, JobKey)>;
 
 /// The variants are in the order in which an agent must apply their rows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +99,7 @@ pub struct Builder {
     bytes: usize,
     /// The rows of the allocations that the state does not know.
     unknown: Vec<Key>,
+    one_offs: OneOffs,
 }
 
 impl Builder {
@@ -138,13 +142,32 @@ impl Builder {
         let revoked = changed_keys(&old.credentials.revoked, &state.credentials.revoked).map(NodeId);
         let enrolled = changed_keys(&old.credentials.enrolled_agents, &state.credentials.enrolled_agents);
 
-        let mut examined = 0;
-        for id in revoked.chain(enrolled).chain(state.nodes.changed_since(&old.nodes)) {
-            let update = entries::node_entry(state, id).map(|entry| Update::Node(id, Some(entry)));
-            self.put(Key::Node(id), update.as_ref().map(encode));
-            examined += 1;
+        let ingress = old.ingress.settings.nodes.symmetric_difference(&state.ingress.settings.nodes).copied();
+
+        let is_live = |alloc: Option<&Alloc>| alloc.is_some_and(|alloc| !alloc.is_terminal());
+        let allocs = state
+            .allocs
+            .changed_since(&old.allocs)
+            .filter(|(before, after)| is_live(*before) != is_live(*after));
+        let hosts = allocs.filter_map(|(before, after)| Some(before.or(after)?.node));
+
+        let changed =
+            revoked.chain(enrolled).chain(ingress).chain(hosts).chain(state.nodes.changed_since(&old.nodes));
+        let changed: BTreeSet<NodeId> = changed.collect();
+        changed.iter().for_each(|id| self.put_node(*id));
+        changed.len()
+    }
+
+    pub fn set_one_offs(&mut self, one_offs: OneOffs) {
+        let before = std::mem::replace(&mut self.one_offs, one_offs);
+        for (node, _) in &before ^ &self.one_offs {
+            self.put_node(node);
         }
-        examined
+    }
+
+    fn put_node(&mut self, id: NodeId) {
+        let entry = entries::node_entry(&self.state, id, &self.one_offs);
+        self.put(Key::Node(id), entry.map(|entry| encode(&Update::Node(id, Some(entry)))));
     }
 
     fn advance_groups(&mut self, old: &State, state: &State) -> usize {
@@ -253,7 +276,8 @@ fn changed_groups(old: &State, new: &State) -> BTreeSet<GroupKey> {
     let mut groups: BTreeSet<GroupKey> =
         changed_keys(&old.addresses.groups, &new.addresses.groups).map(Addresses::owner_of).collect();
 
-    let spec = |record: &JobRecord| Arc::as_ptr(&record.current().job);
+    // The earlier ports of a route come from the retained versions.
+    let spec = |record: &JobRecord| (Arc::as_ptr(&record.current().job), record.versions.len());
     let jobs =
         new.jobs.changed_since(&old.jobs).filter(|(before, after)| before.map(spec) != after.map(spec));
     for record in jobs.flat_map(|(before, after)| before.into_iter().chain(after)) {

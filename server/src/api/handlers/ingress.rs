@@ -1,6 +1,7 @@
 //! Shows and configures the ingress, and checks the secrets that routes use.
 
 use bytes::Bytes;
+use ipnet::IpNet;
 use pki::tls::ExternalTls;
 use pki::tls::site::SiteCertificate;
 use pki::users::Users;
@@ -68,14 +69,8 @@ fn changed_settings(state: &State, request: ConfigureIngress) -> Result<IngressS
     set(&mut acme.ca, request.acme_ca, "a CA certificate in PEM", is_ca_certificate)?;
     set(&mut settings.ui_host, request.ui_host, "a domain name in lowercase", is_domain)?;
 
-    if let Some(proxies) = request.trusted_proxies {
-        if proxies.len() > MAX_TRUSTED_PROXIES {
-            return Err(Error::invalid(format!("more than {MAX_TRUSTED_PROXIES} trusted proxies")));
-        }
-        let parse =
-            |text: &String| parse_network(text).ok_or_else(|| invalid(text, "an address or a network"));
-        settings.trusted_proxies = proxies.iter().map(parse).collect::<Result<_, _>>()?;
-    }
+    set_networks(&mut settings.trusted_proxies, request.trusted_proxies)?;
+    set_networks(&mut settings.proxy_protocol, request.proxy_protocol)?;
 
     settings.access_log = request.access_log.unwrap_or(settings.access_log);
     settings.localhost = request.localhost.unwrap_or(settings.localhost);
@@ -116,6 +111,17 @@ fn set(
         Some(text) if text.len() <= MAX_SETTING_BYTES && is_valid(&text) => *setting = Some(text),
         Some(text) => return Err(invalid(&text, expected)),
     }
+    Ok(())
+}
+
+fn set_networks(setting: &mut Vec<IpNet>, networks: Option<Vec<String>>) -> Result<(), Error> {
+    let Some(networks) = networks else { return Ok(()) };
+    if networks.len() > MAX_TRUSTED_PROXIES {
+        return Err(Error::invalid(format!("more than {MAX_TRUSTED_PROXIES} trusted proxies")));
+    }
+
+    let parse = |text: &String| parse_network(text).ok_or_else(|| invalid(text, "an address or a network"));
+    *setting = networks.iter().map(parse).collect::<Result<_, _>>()?;
     Ok(())
 }
 

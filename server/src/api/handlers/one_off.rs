@@ -52,7 +52,7 @@ pub(super) async fn start(
         requester: Some(caller.requester()),
         ..v1::OpenExec::default()
     };
-    hub.open_exec(placed.node, request).await
+    hub.open_one_off(placed.node, &record.key, request).await
 }
 
 /// Returns the job, a group of its current version, and the slot if the query names one.

@@ -2,7 +2,7 @@
 
 use proto::ids::JobKey;
 use proto::ingress::{RouteEntry, TrafficByRoute};
-use proto::model::{Liveness, NodeIdentity, RouteTls};
+use proto::model::{Liveness, NodeIdentity, Route, RouteTls};
 use proto::names::group_name;
 use proto::view::{IngressNode, IngressStatus, RouteTraffic, RouteView};
 use server_core::catalog::ingress;
@@ -37,6 +37,7 @@ pub fn ingress_status(
         acme_directory: settings.acme.directory().to_owned(),
         email: email.unwrap_or_default(),
         trusted_proxies: settings.trusted_proxies.iter().map(ToString::to_string).collect(),
+        proxy_protocol: settings.proxy_protocol.iter().map(ToString::to_string).collect(),
         access_log: settings.access_log,
         nodes,
     }
@@ -82,7 +83,7 @@ fn route(state: &State, nodes: &[IngressNode], entry: &RouteEntry) -> RouteView 
         destination: destination(entry),
         certificate,
         expires_at,
-        problem: problem(nodes, entry, record),
+        problem: problem(nodes, entry, record).or_else(|| blocked_port(state, route.tcp?)),
         traffic: None,
     }
 }
@@ -90,6 +91,10 @@ fn route(state: &State, nodes: &[IngressNode], entry: &RouteEntry) -> RouteView 
 /// Returns the URL of a route, with the port of the first node that listens for its scheme.
 fn url(nodes: &[IngressNode], entry: &RouteEntry) -> String {
     let route = &entry.route;
+    if let Some(port) = route.tcp {
+        return format!("tcp://{}:{port}", nodes.first().map_or("NODE", |node| &node.name));
+    }
+
     // A node lists its HTTP port first, and then its HTTPS port.
     let (scheme, index, default_port) =
         if route.tls == RouteTls::None { ("http", 0, 80) } else { ("https", 1, 443) };
@@ -119,6 +124,15 @@ fn problem(nodes: &[IngressNode], entry: &RouteEntry, record: Option<&Certificat
         "cannot order a certificate for {}: {}; the next attempt is at {}{sooner}",
         entry.route.host, failure.message, failure.retry_at
     ))
+}
+
+/// Returns why an ingress node cannot open the port of a TCP route.
+fn blocked_port(state: &State, port: u16) -> Option<String> {
+    let name = Route::blocked_port_condition(port);
+    ingress::nodes(state).find_map(|node| {
+        let condition = node.monitored.iter().find(|resource| resource.name == name)?;
+        Some(format!("port {port} is not open on {}: {}", node.identity.name, condition.message))
+    })
 }
 
 fn destination(entry: &RouteEntry) -> String {

@@ -37,9 +37,8 @@ fn catalog() -> Catalog {
         let node = NodeEntry {
             name: "n".into(),
             address: "[fd00::1]".into(),
-            tunnel_port: None,
             is_up: id == 0,
-            key: None,
+            ..NodeEntry::default()
         };
         catalog.apply(Change::Node(NodeId(id), Some(node)));
     }

@@ -6,11 +6,11 @@ mod testing;
 
 use std::time::Duration;
 
-use client_core::names::access::Refusal;
+use client_core::names::access::{Connect, PortRef, Refusal};
 use pki::tls::PeerTls;
 use proto::catalog::{Change, NodeEntry};
 use proto::ids::{AllocId, NodeId};
-use testing::{Cluster, GROUP, SLOT, TIMEOUT, assert_echoes, assert_reset, credentials, listen, until};
+use testing::{Cluster, GROUP, PORT, SLOT, TIMEOUT, assert_echoes, assert_reset, credentials, listen, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -185,6 +185,62 @@ async fn node_that_leaves_the_catalog_or_has_a_replaced_key_loses_its_connection
         timeout(SECOND * 3, assert_reset(&mut socket)).await.unwrap();
         assert!(cluster.nodes[0].open("default", GROUP).await.read_u8().await.is_err());
     }
+}
+
+#[tokio::test]
+async fn key_of_a_node_acts_only_for_its_jobs_and_that_of_its_ingress_only_for_routes() {
+    let mut cluster = Cluster::new(2).await;
+    cluster.place_echo(1, 1).await;
+    let destination = &cluster.nodes[1];
+    destination.tables.allocs.send_modify(|allocs| {
+        allocs.get_mut(&AllocId(1)).unwrap().port_numbers =
+            [("http".into(), PORT), ("sql".into(), PORT)].into();
+    });
+    let tables = destination.tables.clone();
+    let confirming = tokio::spawn(async move {
+        loop {
+            tables.confirm_catalog();
+            tokio::time::sleep(SECOND).await;
+        }
+    });
+
+    let node = cluster.nodes[0].credentials.clone();
+    let ingress = credentials(&cluster.ca, 0);
+    ingress.set_identity(&pki::Identity::from_pem(&node.delegated_pem().unwrap()).unwrap());
+    let send = async |own: &pki::tls::Credentials, request: Request| {
+        let mut stream =
+            tunnel::open(&PeerTls::new(own.clone()), NodeId(1), None, destination.address()).await.unwrap();
+        tunnel::request(&mut stream, &request).await.unwrap()
+    };
+    let connect = |job: &str, port: PortRef| {
+        let caller = proto::ids::JobKey::new("default", job);
+        let selector = proto::catalog::Selector::Group;
+        Request::Connect(Connect { caller, alloc: AllocId(1), selector, accepts_slow: false, port })
+    };
+    let named = |name: &str| PortRef::Names(vec![name.to_owned()]);
+
+    let mut entry = destination.tables.catalog.borrow().nodes()[&NodeId(0)].clone();
+    let (key, mut group) = destination.tables.catalog.borrow().groups().clone().pop_first().unwrap();
+    entry.is_ingress = true;
+    group.routed_ports.insert("http".into());
+    destination
+        .tables
+        .change_catalog(vec![Change::Node(NodeId(0), Some(entry)), Change::Group(key, Some(group))]);
+
+    assert_eq!(send(&node, connect("web", PortRef::Number(PORT))).await, Ok(()));
+    assert_eq!(send(&ingress, connect("db", named("http"))).await, Ok(()));
+    assert_eq!(send(&ingress, Request::Transfer(1)).await, Err(Refusal::Denied));
+    let refused = futures::future::join_all([
+        send(&node, connect("db", PortRef::Number(PORT))),
+        send(&node, connect("db", named("http"))),
+        send(&ingress, connect("web", PortRef::Number(PORT))),
+        send(&ingress, connect("db", named("sql"))),
+    ]);
+    assert_eq!(refused.await, [Err(Refusal::NotPlaced); 4]);
+
+    confirming.abort();
+    let unknown_placement = send(&node, connect("new", PortRef::Number(PORT)));
+    assert_eq!(unknown_placement.await, Ok(()), "a node without servers locks no task out");
 }
 
 #[tokio::test]

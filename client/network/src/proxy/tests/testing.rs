@@ -169,8 +169,17 @@ impl Cluster {
 
     pub fn register(&self, node: usize, tunnel_port: Option<u16>, is_up: bool) {
         let key = self.nodes[node].credentials.identity().map(|identity| identity.key);
-        let entry =
-            NodeEntry { name: format!("n{node}"), address: "localhost".into(), tunnel_port, is_up, key };
+        let name = format!("n{node}");
+        let jobs = [JobKey::new("default", "web")].into();
+        let entry = NodeEntry {
+            name,
+            address: "localhost".into(),
+            tunnel_port,
+            is_up,
+            key,
+            jobs,
+            ..NodeEntry::default()
+        };
         self.change(&Change::Node(NodeId(node as u64), Some(entry)));
     }
 

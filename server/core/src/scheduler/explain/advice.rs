@@ -207,7 +207,7 @@ impl<'a> Advisor<'a> {
         let node = self.state.nodes.get(&node)?;
         let name = &node.identity.name;
         Some(match self.request.port_holder(self.state, node.identity.id, port) {
-            None if node.identity.ingress_ports().contains(&port) => {
+            None if self.state.is_ingress_port(node.identity.id, proto::model::Port::exclusive(port)) => {
                 format!("the ingress on {name} has port {port}; use `routes`, another port or another node")
             }
             // The allocation of a removed group is about to stop.

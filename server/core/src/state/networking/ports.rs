@@ -1,9 +1,10 @@
 //! The host ports in use on a node.
 
+use core::net::SocketAddr;
 use std::fmt;
 
 use imbl::OrdMap;
-use proto::ids::{AllocId, NodeId};
+use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Port, Protocol};
 
 use crate::state::{Alloc, State};
@@ -63,12 +64,38 @@ impl State {
         })
     }
 
-    /// Returns whether the node's ingress listens on a static port. A task that waited for such a port would take it at
-    /// the next reboot, with the visitors of all routes.
+    /// Returns whether the node's ingress needs a static port, even while it cannot start. A task that waited for such a
+    /// port would take it at the next reboot, with the visitors of its routes.
     #[must_use]
     pub fn is_ingress_port(&self, node: NodeId, port: Port) -> bool {
-        let (Some(node), Some(number)) = (self.nodes.get(&node), port.number) else { return false };
-        port.protocol != Protocol::Udp && node.identity.ingress_ports().contains(&number)
+        let addresses =
+            self.nodes.get(&node).map(|node| node.identity.ingress_addresses()).unwrap_or_default();
+        let Some(http) = addresses.first() else { return false };
+
+        let jobs = self.job_indexes.routed.iter().filter_map(|key| self.jobs.get(key));
+        let tcp_ports = jobs.flat_map(|record| record.current().job.routes()).filter_map(|route| route.tcp);
+        let tcp_addresses = tcp_ports.map(|number| SocketAddr::new(http.ip(), number));
+        addresses.iter().copied().chain(tcp_addresses).any(|address| port_at(address).conflicts_with(&port))
+    }
+
+    /// Returns why an ingress node cannot open a port for a new route of `job`.
+    pub(super) fn obstacle_to_tcp_route(&self, job: &JobKey, number: u16) -> Option<String> {
+        if self.claimed_routes().any(|(owner, route)| owner == job && route.tcp == Some(number)) {
+            return None;
+        }
+
+        self.nodes.values().find_map(|node| {
+            let addresses = node.identity.ingress_addresses();
+            let port = port_at(SocketAddr::new(addresses.first()?.ip(), number));
+            let name = &node.identity.name;
+            if addresses.iter().any(|address| address.port() == number) {
+                return Some(format!("the ingress on {name} serves HTTP on that port"));
+            }
+
+            // The job's own copies give the port up in this deployment.
+            let mut holders = self.port_holders(node.identity.id, port);
+            holders.any(|holder| *holder.job != *job).then(|| format!("another job has that port on {name}"))
+        })
     }
 
     /// Returns whether the ingress or an allocation other than `except` prevents the use of a static port on a node.
@@ -86,6 +113,11 @@ impl State {
             _ => self.port_holders(node, port).any(|holder| Some(holder.id) != except),
         }
     }
+}
+
+fn port_at(socket: SocketAddr) -> Port {
+    let address = Some(socket.ip()).filter(|address| !address.is_unspecified());
+    Port { address, protocol: Protocol::Tcp, ..Port::exclusive(socket.port()) }
 }
 
 impl fmt::Debug for Ports {

@@ -122,12 +122,29 @@ impl State {
                 format!("namespace `{}` would have more than {ROUTES_PER_NAMESPACE} routes", key.namespace);
             return Some(refuse(message));
         }
+        let tcp_routes = others.iter().map(|(_, route)| *route).chain(job.routes());
+        if tcp_routes.filter_map(|route| route.tcp).collect::<BTreeSet<_>>().len() > Route::MAX_TCP_ROUTES {
+            return Some(refuse(format!(
+                "the cluster would have more than {} TCP routes",
+                Route::MAX_TCP_ROUTES
+            )));
+        }
+
         job.routes().find_map(|route| {
             let refuse = |reason: &str| {
                 refuse(format!("job `{key}` cannot have the route {}: {reason}", route.name()))
             };
             if self.ingress.settings.ui_host.as_ref() == Some(&route.host) {
                 return Some(refuse("the web UI has that host").hint("choose another host"));
+            }
+            if let Some(port) = route.tcp {
+                let is_routed = others.iter().any(|(_, taken)| taken.tcp == route.tcp);
+                let reason = if is_routed {
+                    "another job has it".to_owned()
+                } else {
+                    self.obstacle_to_tcp_route(key, port)?
+                };
+                return Some(refuse(&reason).hint("choose another port"));
             }
             others.iter().filter(|(_, taken)| taken.shares_host(route)).find_map(|(other, taken)| {
                 if other.namespace != key.namespace {

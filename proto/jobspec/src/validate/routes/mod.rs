@@ -1,29 +1,41 @@
 //! Rules for the routes of a job. The servers check the conflicts with other jobs.
 
+mod options;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::model::route::is_host_name;
 use proto::model::service::Address;
-use proto::model::{Group, Job, Protocol, Route, RouteTls, Service};
+use proto::model::{Group, Job, Port, Protocol, Route, RouteTls, Service};
 
 use super::report::{Path, Report};
 use crate::yaml::one_of;
 
 const ROUTES_PER_GROUP: usize = 100;
 const NETWORKS_PER_ROUTE: usize = 256;
+/// The default ports of the servers and of the network process.
+const CLUSTER_PORTS: [u16; 4] = [4650, 4652, 4653, 4654];
 /// The limit for `path` and `redirect`.
 const URL_BYTES: usize = 1024;
 
-pub(super) fn check(report: &mut Report, groups: Path<'_>, job: &Job) {
+/// `parses` also compiles the patterns.
+pub(super) fn check(report: &mut Report, groups: Path<'_>, job: &Job, parses: bool) {
     let (mut names, mut certificates) = (BTreeSet::new(), BTreeMap::new());
     for (name, group) in &job.groups {
         let at = groups.key(name);
         report.list(at.key("routes"), &group.routes, ROUTES_PER_GROUP, |report, at, route| {
-            check_route(report, at, route);
+            report.entries(at.key("allow_ips"), route.allow_ips.len(), NETWORKS_PER_ROUTE);
+            match route.tcp {
+                Some(port) => check_tcp_route(report, at, route, port, group),
+                None => {
+                    check_route(report, at, route);
+                    options::check(report, at, route, parses);
+                }
+            }
             check_destination(report, at, route, group);
             check_stripped_path(report, at, route, group);
             if !names.insert(route.name()) {
-                let hint = "give one of them another `host` or `path`";
+                let hint = "give one of them another `host`, `path` or `tcp`";
                 report.add(at, format!("the job has two routes for {}", route.name())).hint(hint);
             } else if route.tls != RouteTls::None
                 && *certificates.entry(route.host.clone()).or_insert(route.tls.clone()) != route.tls
@@ -33,6 +45,23 @@ pub(super) fn check(report: &mut Report, groups: Path<'_>, job: &Job) {
                 report.add(at, message).hint(hint);
             }
         });
+    }
+}
+
+fn check_tcp_route(report: &mut Report, at: Path<'_>, route: &Route, port: u16, group: &Group) {
+    let plain =
+        Route { port: route.port.clone(), allow_ips: route.allow_ips.clone(), ..Route::new_tcp(port) };
+    if *route != plain {
+        report.add(at, "a route with `tcp` accepts only `port` and `allow_ips`");
+    }
+
+    let is_published = |own: &Port| own.number == Some(port) && own.protocol != Protocol::Udp;
+    if port == 0 || CLUSTER_PORTS.contains(&port) {
+        let message = format!("port {port} is reserved for minijob itself");
+        report.add(at.key("tcp"), message).hint("choose another port");
+    } else if group.ports.values().any(is_published) {
+        let message = format!("the group publishes port {port} too, so it could not run on an ingress node");
+        report.add(at.key("tcp"), message).hint("remove `static` from that port");
     }
 }
 
@@ -50,7 +79,8 @@ fn check_route(report: &mut Report, at: Path<'_>, route: &Route) {
         let hint = "write `tls: {certificate: SECRET, key: SECRET}`, or `tls: none` for plain HTTP";
         report.add(at.key("host"), format!("cannot order a certificate for `{}`", route.host)).hint(hint);
     }
-    if !is_path(&route.path) {
+    let has_final_slash = route.exact && route.path.len() > "//".len() && route.path.ends_with('/');
+    if !is_path(&route.path[..route.path.len() - usize::from(has_final_slash)]) {
         let hint =
             "a path is a prefix, not a pattern; its segments consist of letters, digits and `-._~@:+=,`";
         report.expected(at.key("path"), &route.path, "a path such as `/api`").hint(hint);
@@ -60,14 +90,7 @@ fn check_route(report: &mut Report, at: Path<'_>, route: &Route) {
     }
     if let Some(timeout) = route.timeout {
         report.min_duration(at.key("timeout"), timeout, std::time::Duration::from_secs(1));
-        if route.redirect.is_some() {
-            report
-                .add(at.key("timeout"), "`timeout` has no effect with `redirect`")
-                .hint("remove the key")
-                .at_key();
-        }
     }
-    report.entries(at.key("allow_ips"), route.allow_ips.len(), NETWORKS_PER_ROUTE);
     if route.basic_auth.as_ref().is_some_and(|name| !proto::names::is_name(name)) {
         let hint =
             "store the lines `USER:PASSWORD` with `minijob secret set users`, and write `basic_auth: users`";
@@ -90,8 +113,8 @@ fn check_stripped_path(report: &mut Report, at: Path<'_>, route: &Route, group: 
     {
         let path = format!("{}{}", route.prefix(), other.prefix());
         let is_below = other.path.starts_with(&format!("{}/", route.prefix()));
-        if !other.strip_prefix && !is_below && !siblings().any(|it| it.path == path && it.has_access_rules())
-        {
+        let protects = |it: &Route| it.path == path && it.has_access_rules() && (other.exact || !it.exact);
+        if !other.strip_prefix && !is_below && !route.exact && !siblings().any(protects) {
             let message =
                 format!("a request for `{path}` would reach `{}` without its access rules", other.path);
             let hint =

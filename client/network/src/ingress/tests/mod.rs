@@ -1,5 +1,7 @@
 //! Tests of one route with one copy. The client and the copy use in-memory streams, and the time is paused.
 
+mod options;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -18,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::backends::Sender;
 use super::connection::{BUFFER_BYTES, Peer};
-use super::{AccessLog, Ingress};
+use super::{AccessLog, Ingress, Spool};
 use crate::proxy::Proxy;
 use crate::tables::Tables;
 
@@ -39,16 +41,23 @@ const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 struct Fixture {
     ingress: Arc<Ingress>,
     log: Receiver<Vec<u8>>,
+    _uploads: tempfile::TempDir,
 }
 
 impl Fixture {
     /// Starts an ingress whose copy is ready, but accepts no new connections.
     async fn start() -> Self {
+        Self::with(|_| {}).await
+    }
+
+    async fn with(configure: impl FnOnce(&mut Route)) -> Self {
         let tables = Arc::new(Tables::new(NODE));
-        tables.change_catalog(catalog());
+        tables.change_catalog(catalog(configure));
         let proxy = Proxy::new(tables.clone(), None);
         let (access_log, log) = AccessLog::in_memory();
-        let ingress = Arc::new(Ingress::new(tables, proxy, None, None, access_log));
+        let uploads = tempfile::tempdir().unwrap();
+        let spool = Spool::open(uploads.path()).unwrap();
+        let ingress = Arc::new(Ingress::new(tables, proxy, None, None, access_log, spool));
 
         let running = ingress.clone();
         tokio::spawn(async move {
@@ -59,7 +68,7 @@ impl Fixture {
             }
         });
 
-        let fixture = Self { ingress, log };
+        let fixture = Self { ingress, log, _uploads: uploads };
         fixture.set_copy(true, Vec::new());
         settle().await;
         fixture
@@ -124,16 +133,17 @@ fn group() -> GroupKey {
     GroupKey { job: JobKey::new("default", "shop"), group: "web".to_owned() }
 }
 
-fn catalog() -> Vec<Change> {
+fn catalog(configure: impl FnOnce(&mut Route)) -> Vec<Change> {
     let copy = CopyEntry { node: NODE, slot: 0, is_eligible: true, fault: None, services: vec![] };
     let copies = GroupEntry { copies: [(COPY, copy)].into(), ..GroupEntry::default() };
 
-    let route = Route {
+    let mut route = Route {
         port: Some(PORT.to_owned()),
         tls: RouteTls::None,
         timeout: Some(ROUTE_TIMEOUT),
         ..Route::new("shop.example")
     };
+    configure(&mut route);
     let key = group();
     let entry =
         RouteEntry { route, earlier_ports: vec![], group: Some((key.job, key.group)), is_stopped: false };
