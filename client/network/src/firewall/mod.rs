@@ -7,6 +7,7 @@ mod host;
 mod monitor;
 mod routes;
 mod rules;
+mod udp;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -69,6 +70,7 @@ pub async fn run(tables: Arc<Tables>, ports: Ports, live: watch::Receiver<BTreeS
         follow_routes(&tables, routing),
         maintain_table(&tables, ports, current_routing, live),
         maintain_exceptions(&tables, ports),
+        udp::report_refused(&tables),
     );
 }
 

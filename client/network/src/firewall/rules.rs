@@ -11,6 +11,8 @@ use super::host::Host;
 use crate::cgroups::{PARENT_LEVEL, TASK_LEVEL, hash_expression};
 
 pub(super) const TABLE: &str = "minijob";
+/// The set of the virtual addresses and ports to which a task has recently sent UDP.
+pub(super) const REFUSED_UDP: &str = "refused_udp";
 
 /// Redirects apply only while this set has elements, which expire unless the network process renews them.
 const LEASED: &str = "meta nfproto @lease";
@@ -69,6 +71,9 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
         let live = "ip daddr @live meta l4proto tcp";
         add("prerouting_nat", format!("{live} {container} {LEASED} redirect to :{proxy}"));
         add("output_nat", format!("{live} {task} redirect to :{proxy}"));
+        let record_udp = format!("ip daddr @live update @{REFUSED_UDP} {{ ip daddr . udp dport }}");
+        add("output_filter", record_udp.clone());
+        add("forward_filter", format!("{container} {record_udp}"));
         add("output_filter", format!("ip daddr {range} goto refuse"));
         add("forward_filter", format!("ip daddr {range} {container} goto refuse"));
     }
@@ -78,6 +83,7 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
         "{replace}table inet {TABLE} {{
             set lease {{ type nf_proto; flags timeout; }}
             set live {{ type ipv4_addr; }}
+            set {REFUSED_UDP} {{ type ipv4_addr . inet_service; flags dynamic, timeout; timeout 10m; size 64; }}
             chain refuse {{ meta l4proto tcp reject with tcp reset; reject; }}
             chain prerouting_zone {{ type filter hook prerouting priority -300; }}
             chain prerouting_nat {{ type nat hook prerouting priority -110; }}
