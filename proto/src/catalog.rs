@@ -143,6 +143,9 @@ pub struct NodeEntry {
     pub jobs: BTreeSet<JobKey>,
     #[serde(default)]
     pub is_ingress: bool,
+    /// The value of `${attr.hostname}` on the node.
+    #[serde(default)]
+    pub hostname: String,
 }
 
 /// A change of the catalog. Its size does not depend on the number of groups.

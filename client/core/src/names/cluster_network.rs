@@ -3,11 +3,14 @@
 use core::net::Ipv4Addr;
 use std::collections::BTreeSet;
 
-use proto::catalog::{Catalog, DOMAIN, GroupEntry, GroupKey};
+use proto::catalog::{Catalog, CopyEntry, DOMAIN, GroupEntry, GroupKey};
 use proto::ids::JobKey;
 
 /// A container's host name with this placeholder refers to one slot.
 const SLOT_NUMBER: &str = "${alloc.number}";
+/// A host name with one of these placeholders refers to the copies on one node.
+const NODE_HOSTNAME: &str = "${attr.hostname}";
+const NODE_NAME: &str = "${node.name}";
 
 /// Returns the addresses of a name, or `None` if no group on the caller's cluster networks has it. The caller's job
 /// takes precedence over the other jobs of its namespace.
@@ -33,7 +36,7 @@ pub(super) fn resolve(catalog: &Catalog, caller: &GroupKey, labels: &[&str]) -> 
         for (network, aliases) in common_networks {
             let spellings = [Some(name.as_str()), without_network(&name, network)].into_iter().flatten();
             let pairs = spellings.flat_map(|name| aliases.iter().map(move |alias| (name, alias)));
-            for addresses in pairs.filter_map(|(name, alias)| addresses(entry, alias, name)) {
+            for addresses in pairs.filter_map(|(name, alias)| addresses(catalog, entry, alias, name)) {
                 found.get_or_insert_default().extend(addresses);
             }
         }
@@ -48,7 +51,7 @@ fn without_network<'n>(name: &'n str, network: &str) -> Option<&'n str> {
 }
 
 /// Returns the addresses that a name has through one alias of a group, or `None` if the alias does not match.
-fn addresses(entry: &GroupEntry, alias: &str, name: &str) -> Option<Vec<Ipv4Addr>> {
+fn addresses(catalog: &Catalog, entry: &GroupEntry, alias: &str, name: &str) -> Option<Vec<Ipv4Addr>> {
     if name == alias {
         return Some(Vec::from_iter(entry.address));
     }
@@ -58,6 +61,10 @@ fn addresses(entry: &GroupEntry, alias: &str, name: &str) -> Option<Vec<Ipv4Addr
         return Some(copies.filter_map(|copy| entry.slots.get(copy.slot as usize).copied()).collect());
     }
 
+    if alias.contains(NODE_HOSTNAME) || alias.contains(NODE_NAME) {
+        return addresses_by_node(catalog, entry, alias, name);
+    }
+
     let (before, after) = alias.split_once(SLOT_NUMBER)?;
     let number: usize = name.strip_prefix(before)?.strip_suffix(after)?.parse().ok()?;
     // The numbers start at 1, and the slots at 0.
@@ -65,9 +72,28 @@ fn addresses(entry: &GroupEntry, alias: &str, name: &str) -> Option<Vec<Ipv4Addr
     Some(vec![*entry.slots.get(slot)?])
 }
 
+/// Returns the slots of the copies whose host name, which depends on their node, is `name`.
+fn addresses_by_node(
+    catalog: &Catalog,
+    entry: &GroupEntry,
+    hostname: &str,
+    name: &str,
+) -> Option<Vec<Ipv4Addr>> {
+    let has_name = |copy: &&CopyEntry| {
+        let Some(node) = catalog.nodes().get(&copy.node) else { return false };
+        let on_node = hostname.replace(NODE_HOSTNAME, &node.hostname).replace(NODE_NAME, &node.name);
+        on_node.replace(SLOT_NUMBER, &(copy.slot + 1).to_string()).eq_ignore_ascii_case(name)
+    };
+
+    let copies = entry.copies.values().filter(has_name);
+    let slots: Vec<Ipv4Addr> =
+        copies.filter_map(|copy| entry.slots.get(copy.slot as usize).copied()).collect();
+    (!slots.is_empty()).then_some(slots)
+}
+
 #[cfg(test)]
 mod tests {
-    use proto::catalog::{Change, CopyEntry};
+    use proto::catalog::{Change, NodeEntry};
     use proto::ids::{AllocId, NodeId};
 
     use super::*;
@@ -80,17 +106,23 @@ mod tests {
     /// Each group has the three slots after its address. The copy in the last slot is stopping.
     fn catalog() -> Catalog {
         let mut catalog = Catalog::default();
+        for id in 0..4 {
+            let node =
+                NodeEntry { name: format!("n{id}"), hostname: format!("VM{id}"), ..NodeEntry::default() };
+            catalog.apply(Change::Node(NodeId(id), Some(node)));
+        }
         for (address, path, networks, aliases) in [
             (10, "prod/shop/web", "back proxy", "web shop_web"),
             (20, "prod/shop/db", "back", "db shop_db pg${alloc.number}"),
             (30, "prod/blog/web", "proxy", "web blog_web db.prod.internal"),
             (40, "prod/edge/nginx", "proxy", "nginx"),
             (50, "test/wiki/web", "proxy", "web wiki_web"),
+            (70, "prod/shop/peer", "back", "${attr.hostname} on-${node.name}"),
             (60, "prod/plain/plain", "", ""),
         ] {
             let network = |name: &str| (name.to_owned(), aliases.split(' ').map(str::to_owned).collect());
             let copy = |slot| CopyEntry {
-                node: NodeId(1),
+                node: NodeId(u64::from(slot)),
                 slot,
                 is_eligible: slot < 2,
                 fault: None,
@@ -120,6 +152,10 @@ mod tests {
             ("prod/shop/web", "db.prod.internal", &[]),
             ("prod/shop/db", "pg3", &[23]),
             ("prod/shop/db", "pg0", &[]),
+            ("prod/shop/db", "vm1", &[72]),
+            ("prod/shop/db", "on-n0", &[71]),
+            ("prod/shop/db", "vm3", &[]),
+            ("prod/edge/nginx", "vm1", &[]),
             ("prod/shop/db", "blog_web", &[]),
             ("prod/edge/nginx", "web", &[10, 30]),
             ("prod/edge/nginx", "shop_db", &[]),

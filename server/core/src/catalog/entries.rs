@@ -25,6 +25,7 @@ pub(super) fn node_entry(state: &State, id: NodeId, one_offs: &OneOffs) -> Optio
         jobs: placed.chain(unknown).chain(one_off).cloned().collect(),
         is_ingress: state.ingress.settings.nodes.contains(&id),
         name: node.identity.name.clone(),
+        hostname: node.identity.attributes.get("hostname").cloned().unwrap_or_default(),
         address: node.identity.address.clone(),
         tunnel_port: node.identity.tunnel_port(),
         is_up: node.is_up(),
