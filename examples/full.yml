@@ -242,6 +242,7 @@ docker:
   name: full-pages
   anonymous_volumes: [/var/cache/nginx]
   ephemeral: true
+  recreate: true
   ports: [web]
   aliases: [pages.local]
   hostname: pages

@@ -26,7 +26,13 @@ pub(crate) fn add(history: &mut History) {
     };
     let mut user = job("user", 0);
     for task in user.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
-        task.secrets.push(SecretRef { name: "db".into(), env: Some("DB".into()), file: None });
+        task.secrets.push(SecretRef {
+            name: "db".into(),
+            env: Some("DB".into()),
+            file: None,
+            mode: None,
+            owner: None,
+        });
     }
     let (join, hash) = ("abc".to_owned(), [3; 32]);
     let credential = AgentCredential::JoinToken { id: join.clone(), hash };

@@ -44,6 +44,9 @@ pub struct Note {
     pub text: String,
     /// Whether the workload behaves differently than under its original tool.
     pub differs: bool,
+    /// Whether the difference can cost data or availability, or expose a service.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_risk: bool,
     /// Whether the note applies only to a cluster and not to standalone mode.
     pub in_cluster_only: bool,
     /// The file, if it differs from the one being converted.
@@ -58,7 +61,15 @@ impl Note {
     /// Creates a note on a difference that applies to both clusters and standalone mode.
     #[must_use]
     pub fn new(line: u32, text: impl Into<String>) -> Self {
-        Self { line, text: text.into(), differs: true, in_cluster_only: false, file: None, needs: None }
+        Self {
+            line,
+            text: text.into(),
+            differs: true,
+            is_risk: false,
+            in_cluster_only: false,
+            file: None,
+            needs: None,
+        }
     }
 }
 
@@ -93,7 +104,8 @@ pub struct Imported {
     pub jobs: Result<Vec<Job>, Diagnostics>,
     /// The variables that the jobs declare, even if there are errors.
     pub variables: BTreeSet<String>,
-    /// Notes on settings without an equivalent, in file order, even if there are errors. The list is limited
+    /// Notes on settings without an equivalent, in file order, even if there are errors. A stack has its risks first,
+    /// and then its prerequisites. The list is limited
     /// to [`ERRORS_PER_FILE`] entries; if it is truncated, the last one gives the number of omitted notes.
     pub notes: Vec<Note>,
     /// Project information, if this is a Compose file.

@@ -40,6 +40,8 @@ pub struct Container {
     /// Whether the anonymous volumes hold disposable data. They are then removed with the allocation, and do
     /// not bind the slot to its node.
     pub ephemeral: bool,
+    /// Whether the task restarts when Docker reports it as unhealthy, and gets a new container at every restart.
+    pub recreate: bool,
     /// Names of the group's ports that the container listens on. See [`super::Group::published_by`].
     pub ports: Vec<String>,
     pub hostname: Option<String>,

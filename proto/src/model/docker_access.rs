@@ -59,7 +59,7 @@ impl Container {
             // The agent checks these against the job's namespace.
             image: _, digest: _, local: _, pull: _, auth: _, platform: _, networks: _, name: _, anonymous_volumes: _,
             // These affect only the container. Docker accepts only the sysctls of its own namespaces.
-            entrypoint: _, ephemeral: _, ports: _, hostname: _, domainname: _, aliases: _, extra_hosts: _,
+            entrypoint: _, ephemeral: _, recreate: _, ports: _, hostname: _, domainname: _, aliases: _, extra_hosts: _,
             dns: _, dns_search: _, dns_options: _, expose: _, cap_drop: _, group_add: _, init: _, read_only: _,
             shm_bytes: _, sysctls: _, tty: _, stdin_open: _, cpuset: _, memswap_limit: _, healthcheck: _,
             // This requires `gpus`.

@@ -132,6 +132,34 @@ pub struct TaskFile {
     pub content: bytes::Bytes,
     /// Permission bits, at most 0o777.
     pub mode: u32,
+    /// Only for a container, where `None` means root.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub owner: Option<FileOwner>,
+}
+
+/// The numeric owner of a file in a container. Names are not supported, because only the image knows them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileOwner {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl FileOwner {
+    /// The highest ID that Docker accepts.
+    pub const MAX_ID: u32 = i32::MAX as u32;
+
+    /// Parses `UID:GID`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (uid, gid) = text.split_once(':')?;
+        Some(Self { uid: uid.parse().ok()?, gid: gid.parse().ok()? })
+    }
+}
+
+impl std::fmt::Display for FileOwner {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{}:{}", self.uid, self.gid)
+    }
 }
 
 impl std::fmt::Debug for TaskFile {

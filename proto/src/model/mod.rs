@@ -62,7 +62,7 @@ pub use data::{DataContent, DataFault, DataFlag, DataId, DataIds, DataState, dat
 pub use dependency::{Condition, Dependency};
 pub use docker_access::cpu_shares;
 pub use event::{Event, EventKind, Severity, Subject, SubjectJob};
-pub use files::{DockerVolumeOptions, Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
+pub use files::{DockerVolumeOptions, FileOwner, Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
 pub use grant::{Grant, Namespaces, Permission};
 pub use health::{Health, HealthInterval};
 pub use image::{DEFAULT_REGISTRY, ImageName};

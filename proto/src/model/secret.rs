@@ -14,11 +14,19 @@ pub struct SecretRef {
     pub env: Option<String>,
     /// The name of the file that holds the value. For a container, it may also be an absolute path.
     pub file: Option<String>,
+    /// The permission bits of the file in a container. `None` means [`Self::CONTAINER_MODE`].
+    #[serde(default)]
+    pub mode: Option<u32>,
+    /// The owner of the file in a container. `None` means root.
+    #[serde(default)]
+    pub owner: Option<super::FileOwner>,
 }
 
 impl SecretRef {
     /// The directory of a container's secret files.
     pub const CONTAINER_DIR: &'static str = "/run/secrets";
+    /// The image decides which users a container has, so all of them can read a secret by default.
+    pub const CONTAINER_MODE: u32 = 0o444;
 
     /// Returns the absolute path of the file in a container.
     #[must_use]

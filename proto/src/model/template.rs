@@ -9,7 +9,8 @@ use crate::encoding::millis;
 /// Text that is rendered before each start of its task, and again whenever its content would change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
-    /// The destination, relative to the task directory. `None` if the output sets environment variables instead.
+    /// The destination, relative to the task directory, or an absolute path in a container. `None` if the output sets
+    /// environment variables instead.
     pub to: Option<String>,
     /// The template text. See `jobspec::template`.
     pub source: String,

@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn files_are_stored_at_their_own_size() {
-        let file = TaskFile { to: "a".into(), content: vec![0xff; 100_000].into(), mode: 0o644 };
+        let file = TaskFile { to: "a".into(), content: vec![0xff; 100_000].into(), mode: 0o644, owner: None };
         let job = job(Task { files: vec![file], ..Task::new("/bin/web") });
         assert!(stored_size(&job) < 100_700, "{}", stored_size(&job));
         assert_eq!(from_wire(to_wire(&job)), Ok(job));

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use jobspec::validate::EMBEDDED_FILE_BYTES;
 use jobspec::yaml::{did_you_mean, nearest, quote};
-use proto::model::{SecretRef, TaskFile};
+use proto::model::{FileOwner, SecretRef, TaskFile};
 use proto::names;
 
 use super::context::ServiceContext;
-use super::project::Project;
+use super::project::{LARGE_FILE_HINT, Project};
 use super::value::Node;
 use super::volumes::{ResolvedMount, Source, bind, has_other_writer};
 
@@ -101,25 +101,45 @@ fn file(
              use `external: true` and `minijob secret set` instead",
             quote(&name)
         );
-        project.note(source.at, text);
+        project.risk(source.at, text);
     }
-    let mode = file_mode(project, item)?;
-    Some(mount(Source::Files(vec![TaskFile { to: to.clone(), content, mode }])))
+    let (mode, owner) =
+        (file_mode(project, item).unwrap_or(SecretRef::CONTAINER_MODE), file_owner(project, item));
+    Some(mount(Source::Files(vec![TaskFile { to: to.clone(), content, mode, owner }])))
+}
+
+/// Reads `uid` and `gid`, which default to root.
+fn file_owner(project: &mut Project<'_>, item: &Node) -> Option<FileOwner> {
+    let mut id = |key| {
+        let node = item.get(key).filter(|node| node.text() != Some(""))?;
+        u32::try_from(project.integer(node, key, 0, FileOwner::MAX_ID.into())?).ok()
+    };
+
+    let (uid, gid) = (id("uid").unwrap_or(0), id("gid").unwrap_or(0));
+    (uid != 0 || gid != 0).then_some(FileOwner { uid, gid })
 }
 
 fn file_mode(project: &mut Project<'_>, item: &Node) -> Option<u32> {
-    if let Some((key, _)) = item.entry("uid").or_else(|| item.entry("gid")) {
-        let text = format!(
-            "`{}` is ignored: the file is owned by root and is world-readable unless `mode` restricts it",
-            key.text
-        );
-        project.note(key.at, text);
+    let text = project.optional_text(item, "mode")?;
+
+    // Swarm accepts only a YAML number, so `256` is decimal and means `0400`. Compose also accepts a string in octal.
+    let (digits, radix) = match text.split_at_checked(2) {
+        Some(("0o", digits)) => (digits, 8),
+        Some(("0x", digits)) => (digits, 16),
+        Some(("0b", digits)) => (digits, 2),
+        _ if project.is_stack() && !text.starts_with('0') => (text, 10),
+        _ => (text, 8),
+    };
+    let node = item.get("mode")?;
+    let Ok(mode) = u32::from_str_radix(digits, radix) else {
+        return project.expected(node, "mode", "permission bits such as `0440`", "");
+    };
+
+    let mode = mode & 0o777;
+    if radix == 10 {
+        project.inform(node.at, format!("as in Swarm, `mode: {text}` is decimal and means `0{mode:03o}`"));
     }
-    let Some(text) = project.optional_text(item, "mode") else { return Some(0o444) };
-    match u32::from_str_radix(text.trim_start_matches("0o"), 8) {
-        Ok(mode) => Some(mode & 0o777),
-        Err(_) => project.expected(item.get("mode")?, "mode", "permission bits such as `0440`", ""),
-    }
+    Some(mode)
 }
 
 /// Converts a secret with `external: true` to a reference to a secret of the job's namespace.
@@ -137,11 +157,13 @@ fn external_secret(
     let text =
         format!("{} is a secret of the cluster: create it with `minijob secret set {name}`", quote(key));
     project.needs(definition.at, format!("the secret {name}"), text);
-    if let Some((key, _)) = ["uid", "gid", "mode"].into_iter().find_map(|key| item.entry(key)) {
-        let text = format!("`{}` is ignored: every user of the container can read the file", key.text);
-        project.note(key.at, text);
+    SecretRef {
+        name,
+        env: None,
+        file: Some(to),
+        mode: file_mode(project, item),
+        owner: file_owner(project, item),
     }
-    SecretRef { name, env: None, file: Some(to) }
 }
 
 /// The keys of a top-level config or secret that say where its content comes from.
@@ -184,6 +206,9 @@ fn content(
             let hint = format!("expected it at {}", quote(&path.display().to_string()));
             project.reject(file.at, format!("file {} not found", quote(&text)), hint)
         }
-        Err(reason) => project.reject(file.at, format!("{}: {reason}", quote(&text)), ""),
+        Err(reason) => {
+            let hint = if reason.contains("larger than") { LARGE_FILE_HINT } else { "" };
+            project.reject(file.at, format!("{}: {reason}", quote(&text)), hint)
+        }
     }
 }

@@ -14,6 +14,7 @@ pub struct ProjectInfo {
     pub name: String,
     /// Whether the name is that of the directory, because nothing else names the project.
     pub has_derived_name: bool,
+    pub is_stack: bool,
     /// The images to build, if building is enabled.
     pub builds: Vec<Build>,
     /// The variables that the project's files use.

@@ -104,9 +104,13 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
     }
     let valid = root.as_ref().zip(converted.as_ref()).filter(|_| !project.has_errors());
     let standby = valid.map(|(root, (job, _))| standby::groups((&mut project, &loaded), (root, &env), job));
-    let info =
-        ProjectInfo { standby_groups: standby.unwrap_or_default(), ..std::mem::take(&mut project.info) };
-    let (errors, notes) = project.finish();
+    let (standby_groups, is_stack) = (standby.unwrap_or_default(), project.is_stack());
+    let info = ProjectInfo { standby_groups, is_stack, ..std::mem::take(&mut project.info) };
+    let (errors, mut notes) = project.finish();
+    if is_stack {
+        // A long list is truncated, which must not drop a risk.
+        notes.sort_by_key(|note| (!note.is_risk, note.needs.is_none()));
+    }
     let jobs = errors.map_or_else(|| Ok(converted.map(|(job, _)| job).into_iter().collect()), Err);
     let imported = Imported::new(Format::Compose, jobs, notes);
     Imported { variables: info.variables.clone(), project: Some(info), ..imported }

@@ -13,6 +13,8 @@ use super::value::{Node, Span};
 use crate::Note;
 use crate::normalize::clean_path;
 
+pub(super) const LARGE_FILE_HINT: &str = "copy large files to the nodes and list them under `volumes`, as in `/srv/app/data.json:/data.json:ro`, or put them into the image";
+
 #[derive(Clone)]
 struct File {
     name: String,
@@ -147,6 +149,11 @@ impl<'g> Project<'g> {
         self.add_note(at, Note::new(at.mark.line, text));
     }
 
+    /// Records a difference that can cost data or availability, or expose a service.
+    pub fn risk(&mut self, at: Span, text: impl Into<String>) {
+        self.add_note(at, Note { is_risk: true, ..Note::new(at.mark.line, text) });
+    }
+
     /// Records information that is not a difference, such as a warning that Compose prints too.
     pub fn inform(&mut self, at: Span, text: impl Into<String>) {
         self.add_note(at, Note { differs: false, ..Note::new(at.mark.line, text) });
@@ -182,7 +189,8 @@ impl<'g> Project<'g> {
         let file = (at.file > 0).then(|| self.files.get(at.file).map(|file| file.name.clone())).flatten();
         // Notes at the same position keep their order, because one may depend on another.
         let is_new = self.notes.iter().all(|(other, _, existing)| *other != at || existing.text != note.text);
-        if is_new && self.notes.len() < 10 * ERRORS_PER_FILE {
+        let limit = if note.is_risk { 20 * ERRORS_PER_FILE } else { 10 * ERRORS_PER_FILE };
+        if is_new && self.notes.len() < limit {
             self.notes.insert((at, self.notes.len(), Note { file, ..note }));
         }
     }
@@ -238,8 +246,7 @@ impl<'g> Project<'g> {
         self.embedded_bytes = before.saturating_add(bytes);
         if self.embedded_bytes > JOB_STORED_BYTES && before <= JOB_STORED_BYTES {
             let max = show_size(JOB_STORED_BYTES as u64);
-            let hint = "put data into a volume, or large files into the image";
-            self.error(at, format!("the files embedded in the job exceed {max} in total"), hint);
+            self.error(at, format!("the files embedded in the job exceed {max} in total"), LARGE_FILE_HINT);
         }
         self.embedded_bytes <= JOB_STORED_BYTES
     }

@@ -368,7 +368,7 @@ fn embed(project: &mut Project<'_>, at: Span, written: &str, to: &str, read_only
         let PathKind::File { mode } = stat(&path) else { return None };
         let content = project.read(&path, EMBEDDED_FILE_BYTES).ok()??;
         // Write access for others depends on the umask of the checkout.
-        files.push(TaskFile { to, content: Bytes::from(content), mode: mode & 0o755 });
+        files.push(TaskFile { to, content: Bytes::from(content), mode: mode & 0o755, owner: None });
     }
     let size: usize = files.iter().map(|file| file.content.len()).sum();
     if files.len() != 1 && size > JOB_STORED_BYTES / 2 {

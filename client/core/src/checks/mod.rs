@@ -16,6 +16,9 @@ use crate::task_machine::Now;
 /// How often Docker is asked for the result of a container's own health check.
 const DOCKER_HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Docker has already applied the check's `retries` and `start_period` when it reports a container as unhealthy.
+const RESTART_WHEN_UNHEALTHY: CheckRestart = CheckRestart { limit: 1, grace: Duration::ZERO };
+
 /// Time between reads of Docker's health status while a container starts. Dependent groups wait for that status,
 /// and reading it puts no load on the container.
 const DOCKER_STARTING_INTERVAL: Duration = Duration::from_millis(200);
@@ -90,6 +93,13 @@ pub fn task_checks(group: &Group, task: &str, has_docker_check: bool) -> Vec<Tas
     if has_docker_check && !all.iter().any(|item| item.check.probe == Probe::Docker) {
         let check = Check { interval: DOCKER_HEALTH_INTERVAL, ..Check::new(Probe::Docker) };
         all.push(TaskCheck { check, service: None, port: None, restart: None });
+    }
+
+    let container = group.tasks.get(task).and_then(|task| task.container());
+    if has_docker_check && container.is_some_and(|container| container.recreate) {
+        for item in all.iter_mut().filter(|item| item.check.probe == Probe::Docker) {
+            item.restart.get_or_insert(RESTART_WHEN_UNHEALTHY);
+        }
     }
     all
 }

@@ -108,6 +108,17 @@ fn skipped_checks_keep_status_and_back_off() {
 }
 
 #[test]
+fn unhealthy_container_restarts_only_with_recreate() {
+    let restart_limit = |recreate| {
+        let container = proto::model::Container { recreate, ..proto::model::Container::new("web") };
+        let group = Group::new(JobType::Service, [("web".to_owned(), Task::from_container(container))]);
+        task_checks(&group, "web", true)[0].restart.map(|restart| restart.limit)
+    };
+
+    assert_eq!([false, true].map(restart_limit), [None, Some(1)]);
+}
+
+#[test]
 fn task_checks_include_docker_check_once() {
     let mut group = Group::new(JobType::Service, [("web".to_owned(), Task::new("/web"))]);
     assert_eq!(task_checks(&group, "web", false), []);

@@ -127,7 +127,8 @@ async fn preparation_accepts_what_the_allocation_provides_itself() {
     let cases = [
         held(|task| task.program = command("sh")),
         held(|task| {
-            task.files = vec![TaskFile { to: "bin/run".into(), content: "".into(), mode: 0o755 }];
+            task.files =
+                vec![TaskFile { to: "bin/run".into(), content: "".into(), mode: 0o755, owner: None }];
             (task.program, task.workdir) = (command("./run"), Some("bin".into()));
         }),
         after_prestart(held(|task| task.program = command("/opt/no-such-program"))),

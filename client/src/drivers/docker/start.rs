@@ -148,7 +148,10 @@ impl Shared {
             let request = label::fingerprint(&(stable, &name, sandbox_id));
             body.labels.get_or_insert_default().insert(label::REQUEST.to_owned(), request.clone());
             if let Some(found) = found {
-                if label::has_request(&found.inspected, &request)
+                // Even with `recreate`, a container that an operator has started again is adopted.
+                let may_reuse = !container.settings.recreate || is_running(&found.inspected);
+                if may_reuse
+                    && label::has_request(&found.inspected, &request)
                     && name_of(&found.inspected) == name
                     && let Some(inspected) = self.restart(client, spec, container, &found, token).await?
                 {

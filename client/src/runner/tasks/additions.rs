@@ -69,7 +69,8 @@ pub async fn replace(
         let content = serde_json::to_vec_pretty(&all).map_err(|error| error.to_string())?;
         let owner = std::fs::metadata(&dir).map_err(|error| error.to_string())?;
         let owner = UserIds { uid: owner.uid(), gid: owner.gid(), groups: Vec::new() };
-        let file = TaskFile { to: ServiceOverlay::FILE.into(), content: content.into(), mode: 0o644 };
+        let file =
+            TaskFile { to: ServiceOverlay::FILE.into(), content: content.into(), mode: 0o644, owner: None };
         files::write_all(&dir, &[file], Some(&owner)).map_err(|error| error.to_string())
     };
     let done = context.run_blocking(work).await.map_err(|error| Error::internal(error.to_string()))?;

@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn absolute_files_are_mounted_individually() {
-        let file = |to: &str| TaskFile { to: to.into(), content: "x".into(), mode: 0o644 };
+        let file = |to: &str| TaskFile { to: to.into(), content: "x".into(), mode: 0o644, owner: None };
         let (relative, absolute) = split_files(&[file("local/a"), file("/etc/nginx/nginx.conf")]);
         assert_eq!((relative[0].to.as_str(), absolute[0].to.as_str()), ("local/a", "etc/nginx/nginx.conf"));
         let binds = binds(&TaskDirs::new(Path::new("/data/x"), "web"), &absolute);

@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::path::{Component, Path};
 
-use proto::model::TaskFile;
+use proto::model::{FileOwner, TaskFile};
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
 
@@ -29,8 +29,8 @@ pub enum WriteFileError {
     },
 }
 
-/// Writes files below `dir`, creating parent directories. They are owned by `user`, or by the agent's user if
-/// `None`. Each file is replaced atomically. Idempotent.
+/// Writes files below `dir`, creating parent directories. A file without an `owner` belongs to `user`, or else to
+/// the agent's user. Each file is replaced atomically. Idempotent.
 ///
 /// # Errors
 /// [`WriteFileError`] for the first file that cannot be written.
@@ -123,7 +123,8 @@ fn replace(parent: &OwnedFd, name: &OsStr, file: &TaskFile, user: Option<&UserId
     let new = rustix::fs::openat(parent, &temp_name, flags, Mode::from_raw_mode(0o600))?;
     let mut new = std::fs::File::from(new);
     let written = new.write_all(&file.content).and_then(|()| {
-        chown(&new, user)?;
+        let owner = file.owner.map(|FileOwner { uid, gid }| UserIds { uid, gid, groups: Vec::new() });
+        chown(&new, owner.as_ref().or(user))?;
         rustix::fs::fchmod(&new, Mode::from_raw_mode(file.mode & 0o777))?;
         Ok(rustix::fs::renameat(parent, &temp_name, parent, name)?)
     });
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     fn file(to: &str, content: &str) -> TaskFile {
-        TaskFile { to: to.into(), content: content.to_owned().into(), mode: 0o640 }
+        TaskFile { to: to.into(), content: content.to_owned().into(), mode: 0o640, owner: None }
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -158,6 +158,16 @@ impl<'a> TaskSecrets<'a> {
             for (from, to) in files.chain(rendered) {
                 start.binds.push(Bind { read_only: true, ..Bind::new(self.stable_dir.join(from), to) });
             }
+
+            for (index, template) in self.task.templates.iter().enumerate() {
+                let Some(to) = &template.to else { continue };
+                let Some(relative) = to.strip_prefix('/') else { continue };
+                let source = match self.is_in_template(index) {
+                    true => self.stable_dir.join(RENDERED).join(index.to_string()),
+                    false => self.dirs.files.join(relative),
+                };
+                start.binds.push(Bind { read_only: true, ..Bind::new(source, to) });
+            }
         }
         Ok(())
     }
@@ -172,9 +182,10 @@ impl<'a> TaskSecrets<'a> {
             let content = self.value(&secret.name)?.clone();
             let dir = self.dir()?.join(FILES);
             if self.task.container().is_some() {
-                write(&dir, TaskFile { to: index.to_string(), content, mode: 0o444 }, None)?;
+                let mode = secret.mode.unwrap_or(SecretRef::CONTAINER_MODE);
+                write(&dir, TaskFile { to: index.to_string(), content, mode, owner: secret.owner }, None)?;
             } else {
-                write(&dir, TaskFile { to: name.clone(), content, mode: 0o400 }, user)?;
+                write(&dir, TaskFile { to: name.clone(), content, mode: 0o400, owner: None }, user)?;
                 files::link(&self.dirs.task, name, &dir.join(name), user)?;
             }
         }
@@ -190,6 +201,13 @@ impl<'a> TaskSecrets<'a> {
         if self.is_env(index) {
             return Ok(());
         }
+        if let Some(relative) = file.to.strip_prefix('/') {
+            let (dir, to) = match self.is_in_template(index) {
+                true => (self.dir()?.join(RENDERED), index.to_string()),
+                false => (self.dirs.files.clone(), relative.to_owned()),
+            };
+            return write_mounted(&dir, TaskFile { to, ..file.clone() });
+        }
         if !self.is_in_template(index) {
             return write(&self.dirs.task, file.clone(), user);
         }
@@ -198,7 +216,7 @@ impl<'a> TaskSecrets<'a> {
             Some(_) => (Path::new(CONTAINER_RENDERED), file.mode),
             None => (dir.as_path(), file.mode & 0o700),
         };
-        write(&dir, TaskFile { to: name.clone(), content: file.content.clone(), mode }, user)?;
+        write(&dir, TaskFile { to: name.clone(), content: file.content.clone(), mode, owner: None }, user)?;
         files::link(&self.dirs.task, &file.to, &seen_as.join(name), user)
     }
 
@@ -225,7 +243,7 @@ impl<'a> TaskSecrets<'a> {
     pub fn env_renderings(&self) -> Result<Vec<TaskFile>, SecretError> {
         let output = |index| {
             let content = if self.is_env(index) { self.last_rendering(index)?.read()? } else { Vec::new() };
-            Ok(TaskFile { to: String::new(), content: content.into(), mode: 0 })
+            Ok(TaskFile { to: String::new(), content: content.into(), mode: 0, owner: None })
         };
         (0..self.task.templates.len()).map(output).collect()
     }
@@ -315,6 +333,24 @@ fn values_of(root: &Path, task: &str) -> v1::Assignment {
         .unwrap_or_default()
 }
 
+/// Writes a file that is mounted into a container by itself. Such a mount keeps showing a file that was replaced, so an
+/// existing file is overwritten. No task can write to `dir`.
+fn write_mounted(dir: &Path, file: TaskFile) -> io::Result<()> {
+    let path = dir.join(&file.to);
+    if !path.exists() {
+        return write(dir, file, None);
+    }
+
+    // An agent that is not root cannot open its own read-only file.
+    fs::set_permissions(&path, Permissions::from_mode(file.mode | 0o200))?;
+    let existing = fs::OpenOptions::new().write(true).open(&path)?;
+    existing.set_permissions(Permissions::from_mode(file.mode))?;
+
+    // Truncating last keeps a reader from seeing an empty file.
+    existing.write_all_at(&file.content, 0)?;
+    existing.set_len(file.content.len() as u64)
+}
+
 fn write(dir: &Path, file: TaskFile, user: Option<&UserIds>) -> io::Result<()> {
     files::write_all(dir, &[file], user).map_err(|error| match error {
         files::WriteFileError::Write { source, .. } => source,
@@ -343,5 +379,24 @@ mod tests {
         (10..40).for_each(|number| drop(start("other", format!("value{number}"))));
         let text = start("other", "last".into()).text("first value10 value39 last");
         assert_eq!(text, "[redacted] value10 [redacted] [redacted]");
+    }
+
+    #[test]
+    fn mounted_file_is_updated_in_place() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let file = |content: &'static str| TaskFile {
+            to: "etc/a".into(),
+            content: content.into(),
+            mode: 0o444,
+            owner: None,
+        };
+        write_mounted(dir.path(), file("a long first version")).expect("writable");
+
+        // An open file refers to the inode, as a mount does.
+        let mounted = fs::File::open(dir.path().join("etc/a")).expect("the file exists");
+        write_mounted(dir.path(), file("second")).expect("writable");
+
+        assert_eq!(io::read_to_string(&mounted).expect("readable"), "second");
+        assert_eq!(mounted.metadata().expect("readable").permissions().mode() & 0o777, 0o444);
     }
 }

@@ -254,7 +254,7 @@ fn render(
                 needs = rendered.iter().flat_map(|it| it.lookups.clone()).collect();
                 let file = |(template, rendered): (&Template, Rendered)| {
                     let to = template.to.clone().unwrap_or_default();
-                    Some(TaskFile { to, content: rendered.text?.into(), mode: template.mode })
+                    Some(TaskFile { to, content: rendered.text?.into(), mode: template.mode, owner: None })
                 };
                 let files: Option<Vec<TaskFile>> = templates.iter().zip(rendered).map(file).collect();
                 // An invalid environment must not replace a running task.

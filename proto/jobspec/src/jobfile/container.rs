@@ -22,6 +22,7 @@ keys!(DOCKER_KEYS: Level::Docker => Container {
     anonymous_volumes: strings("write `anonymous_volumes: [/data]`"),
         "Paths that get a volume of their own, like an image's `VOLUME`";
     ephemeral: boolean(), "Remove the anonymous volumes with the allocation, so that it can fail over";
+    recreate: boolean(), "Restart the task when its container is unhealthy, and create a new container at every restart";
     ports: list().with_shape(Name.list()),
         "The group's ports that the container listens on (default: all, if it is the only main task)";
     aliases: list(), "Additional host names under which the allocation's tasks can reach the container";
@@ -211,7 +212,8 @@ pub(super) fn render_container(out: &mut YamlWriter, container: &Container) {
     let plain =
         Container { entrypoint, digest, local: container.local.clone(), ..Container::new(&container.image) };
     if out.should_write(*container != plain) {
-        let mut keys = vec!["network", "networks", "name", "anonymous_volumes", "ephemeral", "pull"];
+        let mut keys =
+            vec!["network", "networks", "name", "anonymous_volumes", "ephemeral", "recreate", "pull"];
         keys.extend(container.lists().map(|(key, _)| key));
         keys.extend(container.strings().map(|(key, _)| key));
         keys.extend(container.flags().map(|(key, _)| key));

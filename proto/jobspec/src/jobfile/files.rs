@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use proto::model::{Mount, NodeEnvFile, SecretRef, TaskFile, Volume, VolumeSource};
+use proto::model::{FileOwner, Mount, NodeEnvFile, SecretRef, TaskFile, Volume, VolumeSource};
 
 use super::emit::{YamlWriter, in_flow};
 use super::keys::Shape::{Bool, Mode, Name, Section, Text};
@@ -55,6 +55,7 @@ keys!(FILE_KEYS: Level::File => TaskFile {
     from(manual): Text, "A local file to embed, relative to the job file; at most 256KiB";
     base64(manual): Text, "Binary content, encoded as Base64";
     mode: mode(), "Permission bits in octal (default: 0644)";
+    owner: owner().optional(), "The file's owner in a container, as `UID:GID` (default: root)";
 });
 
 keys!(SECRET_KEYS: Level::Secret => SecretRef {
@@ -62,6 +63,8 @@ keys!(SECRET_KEYS: Level::Secret => SecretRef {
     env: text().optional(), "The environment variable that receives the value";
     file: string(paths::literal).optional(),
         "The name of the file that receives the value, or an absolute path in a container";
+    mode: mode().optional(), "The file's permission bits in a container, in octal (default: 0444)";
+    owner: owner().optional(), "The file's owner in a container, as `UID:GID` (default: root)";
 });
 
 keys!(ENV_FILE_KEYS: Level::EnvFile => () {
@@ -148,11 +151,18 @@ pub(super) fn mounts() -> Syntax<Vec<Mount>> {
 }
 
 pub(super) fn secrets() -> Syntax<Vec<SecretRef>> {
-    sections(&SECRET_KEYS, SECRETS_HINT, || SecretRef { name: String::new(), env: None, file: None })
+    sections(&SECRET_KEYS, SECRETS_HINT, || SecretRef {
+        name: String::new(),
+        env: None,
+        file: None,
+        mode: None,
+        owner: None,
+    })
 }
 
 pub(super) fn files() -> Syntax<Vec<TaskFile>> {
-    let default = || TaskFile { to: String::new(), content: Bytes::new(), mode: TaskFile::DEFAULT_MODE };
+    let default =
+        || TaskFile { to: String::new(), content: Bytes::new(), mode: TaskFile::DEFAULT_MODE, owner: None };
     custom_sections(
         Level::File,
         "write `files: [{to: local/app.conf, content: ...}]`",
@@ -200,6 +210,14 @@ pub(super) fn file_content(reader: &mut Reader<'_>, table: &Table<'_>) -> Option
             reader.expected(node, "base64", "Base64 on one line", "encode the file with `base64 -w0 FILE`")
         }),
     }
+}
+
+fn owner() -> Syntax<FileOwner> {
+    let decode = |reader: &mut Reader<'_>, node: &Node, key: &str| {
+        let owner = node.as_text().and_then(FileOwner::parse);
+        owner.or_else(|| reader.expected(node, key, "a numeric user and group such as `1000:1000`", ""))
+    };
+    Syntax::scalar(Text, decode, |owner: &FileOwner| format!("\"{owner}\""))
 }
 
 pub(super) fn mode() -> Syntax<u32> {

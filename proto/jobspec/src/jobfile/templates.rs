@@ -15,7 +15,7 @@ use crate::yaml::{Node, Reader};
 
 keys!(TEMPLATE_KEYS: Level::Template => Template {
     to: string(paths::literal).optional(),
-        "The destination, relative to the task directory, which is `/minijob/task` in a container";
+        "The destination, relative to the task directory, or an absolute path in a container";
     env(manual): Bool, "Set environment variables from the `NAME=VALUE` lines of the output, instead of writing a file";
     content(manual): Text, "The template source, in Jinja syntax";
     from(manual): Text, "A file with the template source, relative to the job file; at most 256KiB";

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::model::{SecretRef, Task};
+use proto::model::{FileOwner, SecretRef, Task};
 
 use super::report::{Path, Report};
 use super::{SECRETS_PER_TASK, rules};
@@ -36,7 +36,36 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task) {
             }
         }
         check_file(report, at.key("file"), secret, task.container().is_some(), &mut paths);
+        check_permissions(report, at, secret, task);
     });
+}
+
+pub(super) fn check_owner(report: &mut Report, at: Path<'_>, owner: Option<FileOwner>, task: &Task) {
+    let Some(owner) = owner else { return };
+
+    if task.container().is_none() {
+        let hint = "remove it; the files of a process belong to its `user`";
+        report.add(at, "`owner` applies only to a container").hint(hint).at_key();
+    } else if owner.uid.max(owner.gid) > FileOwner::MAX_ID {
+        report.expected(at, &owner.to_string(), &format!("IDs up to {}", FileOwner::MAX_ID));
+    }
+}
+
+fn check_permissions(report: &mut Report, at: Path<'_>, secret: &SecretRef, task: &Task) {
+    check_owner(report, at.key("owner"), secret.owner, task);
+
+    if let Some(mode) = secret.mode {
+        report.mode(at.key("mode"), mode);
+        if task.container().is_none() {
+            let hint = "remove it; only the `user` of a process can read its secrets";
+            report.add(at.key("mode"), "`mode` applies only to a container").hint(hint).at_key();
+        }
+    }
+
+    if secret.file.is_none() && (secret.mode.is_some() || secret.owner.is_some()) {
+        let message = "`mode` and `owner` have no effect without `file`";
+        report.add(at.key("name"), message).hint("add `file`, or remove them");
+    }
 }
 
 /// `paths` holds the destinations of the task's other files, and receives this one.

@@ -109,6 +109,7 @@ fn check_files(report: &mut Report, at: Path<'_>, task: &Task) {
     report.list(at.key("files"), &task.files, FILES_PER_TASK, |report, at, file| {
         report.path(at.key("to"), &file.to, rule);
         report.mode(at.key("mode"), file.mode);
+        super::secrets::check_owner(report, at.key("owner"), file.owner, task);
     });
     let files = task.files.iter().map(|file| file.to.as_str());
     if report.violations.len() == before {
@@ -116,7 +117,7 @@ fn check_files(report: &mut Report, at: Path<'_>, task: &Task) {
     }
     report.list(at.key("templates"), &task.templates, TEMPLATES_PER_TASK, |report, at, template| {
         if let Some(to) = &template.to {
-            report.path(at.key("to"), to, rules::in_task_dir);
+            report.path(at.key("to"), to, rule);
             report.mode(at.key("mode"), template.mode);
         } else if template.mode != TaskFile::DEFAULT_MODE {
             let message = "a template with `env: true` writes no file";

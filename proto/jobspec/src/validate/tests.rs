@@ -98,8 +98,34 @@ fn container_rules() {
 }
 
 #[test]
+fn only_a_container_has_owners_and_absolute_templates() {
+    let parse =
+        |program: &str, keys: &str| crate::jobfile::parse("a.yml", &format!("name: a\n{program}\n{keys}"));
+
+    for (keys, expected) in [
+        ("files: [{to: a, content: x, owner: '1:2'}]", "`owner` applies only to a container"),
+        ("secrets: [{name: a, file: a, owner: '1:2'}]", "`owner` applies only to a container"),
+        ("secrets: [{name: a, file: a, mode: 0400}]", "`mode` applies only to a container"),
+        ("templates: [{to: /etc/a, content: x}]", "the path is absolute"),
+    ] {
+        assert!(parse("image: a", keys).is_ok(), "{keys}");
+        let errors = parse("command: /a", keys).expect_err(keys).to_string();
+        assert!(errors.contains(expected), "{errors}");
+    }
+
+    for (keys, expected) in [
+        ("files: [{to: a, content: x, owner: www}]", "such as `1000:1000`"),
+        ("files: [{to: a, content: x, owner: '4294967295:0'}]", "IDs up to"),
+        ("secrets: [{name: a, env: A, mode: 0400}]", "no effect without `file`"),
+    ] {
+        let errors = parse("image: a", keys).expect_err(keys).to_string();
+        assert!(errors.contains(expected), "{errors}");
+    }
+}
+
+#[test]
 fn task_rules() {
-    let file = |to: &str, mode| TaskFile { to: to.into(), content: "x".into(), mode };
+    let file = |to: &str, mode| TaskFile { to: to.into(), content: "x".into(), mode, owner: None };
     let mount =
         |to: &str| Mount { volume: "data".into(), to: to.into(), read_only: false, options: Vec::new() };
     let rlimit = |name: &str, soft, hard| [(name.to_owned(), Rlimit { soft, hard })].into();

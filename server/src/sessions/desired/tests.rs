@@ -84,7 +84,13 @@ fn batch_allocation_is_sent_again_when_its_secret_changes() {
     set(&mut world, 1);
     let mut job = batch("report", 1);
     for task in job.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
-        task.secrets = vec![SecretRef { name: "db".into(), env: Some("DB".into()), file: None }];
+        task.secrets = vec![SecretRef {
+            name: "db".into(),
+            env: Some("DB".into()),
+            file: None,
+            mode: None,
+            owner: None,
+        }];
     }
     world.put(job);
     world.settle();

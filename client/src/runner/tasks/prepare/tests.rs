@@ -113,7 +113,8 @@ fn interpolated_path_with_parent_component_is_job_fault() {
 
 #[test]
 fn embedded_file_outside_task_directory_is_job_fault() {
-    let file = |to: &str| proto::model::TaskFile { to: to.into(), content: "x".into(), mode: 0o600 };
+    let file =
+        |to: &str| proto::model::TaskFile { to: to.into(), content: "x".into(), mode: 0o600, owner: None };
     prepared(|task| task.files = vec![file("local/x.conf")]).expect("prepare succeeds");
     let error =
         prepared(|task| task.files = vec![file("../x")]).expect_err("the path escapes the task directory");

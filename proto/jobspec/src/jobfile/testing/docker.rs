@@ -47,6 +47,12 @@ pub(super) fn with_docker_settings(mut job: Job, bits: u8, text: &str) -> Job {
                 .for_each(|it| it.options = vec!["z".into(), "rslave".into()]);
             (container.anonymous_volumes, container.ephemeral) =
                 (Vec::from_iter(bit(3).then(|| "/a".into())), bit(4));
+            container.recreate = bit(2);
+            let owner = bit(3).then_some(proto::model::FileOwner { uid: 1000, gid: 50 });
+            task.files.iter_mut().for_each(|file| file.owner = owner);
+            for secret in task.secrets.iter_mut().filter(|secret| secret.file.is_some()) {
+                (secret.owner, secret.mode) = (owner, bit(4).then_some(0o440));
+            }
             if !container.network.publishes() || !bit(6) {
                 continue;
             }

@@ -258,6 +258,7 @@ fn file() -> impl Strategy<Value = TaskFile> {
         to,
         content: content.into(),
         mode,
+        owner: None,
     })
 }
 

@@ -52,6 +52,8 @@ pub(super) fn secrets() -> impl Strategy<Value = Vec<SecretRef>> {
             name,
             env: (targets & 1 != 0).then(|| format!("GENERATED_SECRET_{number}")),
             file: (targets & 2 != 0).then(|| format!("secret #{number}.key")),
+            mode: None,
+            owner: None,
         };
         list.into_iter().enumerate().map(secret).collect()
     })

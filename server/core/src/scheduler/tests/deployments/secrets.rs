@@ -30,7 +30,7 @@ fn set_named(world: &mut World, name: &str, value: u8, no_rollback: bool) -> boo
 }
 
 fn using(mut job: Job) -> Job {
-    let secret = SecretRef { name: "db".into(), env: Some("DB".into()), file: None };
+    let secret = SecretRef { name: "db".into(), env: Some("DB".into()), file: None, mode: None, owner: None };
     job.groups
         .values_mut()
         .flat_map(|group| group.tasks.values_mut())
@@ -200,7 +200,13 @@ fn deployment_that_a_user_starts_uses_all_current_values() {
         let mut cluster = start(web("good", 1));
         set_named(&mut cluster.world, "key", 1, false);
         cluster.put(with(using(web("good", 1)), |group| {
-            let key = SecretRef { name: "key".into(), env: Some("KEY".into()), file: None };
+            let key = SecretRef {
+                name: "key".into(),
+                env: Some("KEY".into()),
+                file: None,
+                mode: None,
+                owner: None,
+            };
             group.tasks.values_mut().for_each(|task| task.secrets.push(key.clone()));
         }));
         cluster.run(30);
