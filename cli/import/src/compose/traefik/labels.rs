@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use jobspec::yaml::quote;
 
+use super::first_version;
 use super::refusal::KEEP_TRAEFIK;
 use crate::compose::project::Project;
 use crate::compose::value::{Node, Span};
@@ -22,11 +23,19 @@ pub(super) struct Object {
 /// Objects by their name in lowercase.
 pub(super) type Objects = BTreeMap<String, Object>;
 
+/// The objects of one protocol.
 #[derive(Default)]
-pub(super) struct Labels {
+pub(super) struct Section {
     pub routers: Objects,
     pub services: Objects,
     pub middlewares: Objects,
+}
+
+#[derive(Default)]
+pub(super) struct Labels {
+    pub http: Section,
+    pub tcp: Section,
+    pub udp: Section,
 }
 
 impl Object {
@@ -46,7 +55,7 @@ pub(super) fn local_name(reference: &str) -> String {
 }
 
 /// Reads `deploy.labels`, and with `--traefik-routes` also `labels`.
-pub(super) fn read(project: &mut Project<'_>, service: &Node) -> Labels {
+pub(super) fn read(project: &mut Project<'_>, name: &str, service: &Node) -> Labels {
     let mut all = traefik_labels(Some(service));
     if !project.options.traefik_routes
         && let Some((at, _)) = std::mem::take(&mut all).into_values().min()
@@ -58,40 +67,91 @@ pub(super) fn read(project: &mut Project<'_>, service: &Node) -> Labels {
     if all.get("enable").is_some_and(|(_, value)| !is_true(value)) {
         return labels;
     }
+
+    first_version::apply_defaults(&mut all);
     for (key, (at, value)) in all {
-        let (objects, name, option, value) = match key.splitn(4, '.').collect::<Vec<_>>()[..] {
-            ["http", "routers", name, option] => (&mut labels.routers, name, option, value),
-            ["http", "services", name, option] => (&mut labels.services, name, option, value),
-            ["http", "middlewares", name, option] => (&mut labels.middlewares, name, option, value),
-            // Traefik 1 has one router and one service.
-            ["frontend", "rule"] => (&mut labels.routers, "frontend", "rule", upgrade_rule(&value)),
-            ["frontend", "entrypoints"] => (&mut labels.routers, "frontend", "entrypoints", value),
-            ["port"] => (&mut labels.services, "backend", PORT_OPTION, value),
-            ["enable" | "backend"] | ["docker" | "swarm", _] => continue,
-            ["constraint-label" | "tags"] => {
-                project
-                    .note(at, format!("`traefik.{key}` is ignored: every ingress node serves every route"));
-                continue;
-            }
-            ["tcp" | "udp", .., option] => {
-                if matches!(option, "rule" | "entrypoints") {
-                    project.note(at, "TCP and UDP routers are ignored: publish the port in `ports` instead");
-                }
-                continue;
-            }
-            _ => {
-                let message =
-                    format!("the label {} cannot be translated to a route", quote(&format!("traefik.{key}")));
-                let hint = format!("remove the label if the route is safe without it; {KEEP_TRAEFIK}");
-                project.error(at, message, hint);
-                continue;
-            }
-        };
-        let object = objects.entry(name.to_owned()).or_insert(Object { at, options: BTreeMap::new() });
-        object.at = object.at.min(at);
-        object.options.insert(option.to_owned(), value);
+        let upgraded = first_version::upgrade(&key, &value);
+        let is_upgraded = upgraded.is_some();
+        for (key, value) in upgraded.unwrap_or_else(|| vec![(key, value)]) {
+            // Traefik 1 has one name for the router of every service, but middlewares are shared by the whole file.
+            let scope = is_upgraded.then_some(name);
+            add(project, &mut labels, (at, &key, value), scope);
+        }
+    }
+
+    // A label that is left over from Traefik 1 must not make the service of a newer router ambiguous.
+    if labels.http.services.len() > 1 && !labels.http.routers.contains_key(first_version::DEFAULT_SEGMENT) {
+        labels.http.services.remove(first_version::DEFAULT_SEGMENT);
     }
     labels
+}
+
+/// Adds a label to its object. `scope` is the service of a label that was upgraded from Traefik 1.
+fn add(
+    project: &mut Project<'_>,
+    labels: &mut Labels,
+    (at, key, value): (Span, &str, String),
+    scope: Option<&str>,
+) {
+    let [protocol, kind, name, option] = key.splitn(4, '.').collect::<Vec<_>>()[..] else {
+        return report_other(project, at, key, &value);
+    };
+    let section = match protocol {
+        "http" => &mut labels.http,
+        "tcp" => &mut labels.tcp,
+        "udp" => &mut labels.udp,
+        _ => return report_other(project, at, key, &value),
+    };
+    let scoped =
+        |name: &str| scope.map_or_else(|| name.to_owned(), |it| format!("{it}-{name}").to_ascii_lowercase());
+    let (objects, name) = match kind {
+        "routers" => (&mut section.routers, name.to_owned()),
+        "services" => (&mut section.services, name.to_owned()),
+        "middlewares" => (&mut section.middlewares, scoped(name)),
+        _ => return report_other(project, at, key, &value),
+    };
+
+    let object = objects.entry(name).or_insert(Object { at, options: BTreeMap::new() });
+    object.at = object.at.min(at);
+    if scope.is_none() || option != "middlewares" {
+        object.options.insert(option.to_owned(), value);
+    } else if !object.list(option).contains(&scoped(&value).as_str()) {
+        object.options.entry(option.to_owned()).or_default().push_str(&format!("{},", scoped(&value)));
+    }
+}
+
+/// Reports a label that defines no router, service or middleware.
+fn report_other(project: &mut Project<'_>, at: Span, key: &str, value: &str) {
+    const SETTINGS: [&str; 11] = [
+        "http",
+        "tcp",
+        "udp",
+        "tls",
+        "routers",
+        "middlewares",
+        "frontend",
+        "backend",
+        "redirect",
+        "weight",
+        "domain",
+    ];
+    let shown = quote(&format!("traefik.{key}"));
+    if matches!(key.split('.').collect::<Vec<_>>()[..], ["enable"] | ["docker" | "swarm", _]) {
+        return;
+    }
+
+    if key.split('.').any(|part| SETTINGS.contains(&part)) {
+        let hint = format!("remove the label if the route is safe without it; {KEEP_TRAEFIK}");
+        return project.error(at, format!("the label {shown} cannot be translated to a route"), hint);
+    }
+
+    // Traefik reads any other label only in a constraint, which may select an instance that is not public.
+    let text = format!("{shown} is ignored: every ingress node serves every route");
+    if key.contains("public") || value.contains("public") {
+        project.note(at, text);
+    } else {
+        project.risk(at, text + ", so a private service needs `ipallowlist`");
+    }
 }
 
 pub(super) fn is_true(value: &str) -> bool {
@@ -106,13 +166,4 @@ fn traefik_labels(holder: Option<&Node>) -> BTreeMap<String, (Span, String)> {
         Some((name, (key.at, value.text().unwrap_or_default().trim().to_owned())))
     });
     labels.collect()
-}
-
-/// Converts a rule of Traefik 1, such as `Host:a,b;PathPrefix:/api`, to the current syntax.
-fn upgrade_rule(rule: &str) -> String {
-    let matcher = |text: &str| {
-        let (name, arguments) = text.split_once(':').unwrap_or((text, ""));
-        format!("{name}(`{}`)", arguments.replace(',', "`, `"))
-    };
-    rule.replace(' ', "").split_terminator(';').map(matcher).collect::<Vec<_>>().join(" && ")
 }

@@ -1,37 +1,39 @@
 //! Translates Traefik's labels to routes.
 //!
-//! A middleware or an option may be the only protection of a service. A router with a setting that has no exact
-//! translation is therefore an error.
+//! A middleware or an option may be the only protection of a service. A router with such a setting that has no
+//! exact translation is therefore an error.
 
+mod backend;
+mod entry_points;
+mod first_version;
+mod headers;
 mod labels;
 mod middlewares;
 mod refusal;
+mod router;
 mod rule;
+mod tcp;
 
-use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
-
+use entry_points::EntryPoints;
 use jobspec::yaml::quote;
-use labels::{Labels, Object, Objects, PORT_OPTION, is_true, local_name};
-use proto::model::{Protocol, Route, RouteTls};
+use labels::{Labels, Object, Objects, Section};
+use proto::model::route::wildcard_of;
+use proto::model::{Route, RouteTls};
 use refusal::{KEEP_TRAEFIK, Refusal};
 
 use super::converted::{Service, Services};
-use super::ports::PublishedPort;
 use super::project::Project;
 use super::value::{Node, Span};
-
-/// The usual names of the entry points on ports 80 and 443. Another entry point may be on a private port.
-const HTTP_ENTRY_POINTS: [&str; 2] = ["web", "http"];
-const HTTPS_ENTRY_POINTS: [&str; 4] = ["websecure", "https", "web-secure", "web-secured"];
 
 /// A route of a router, before its middlewares are applied.
 struct Candidate<'l> {
     task: &'l str,
-    labels: &'l Labels,
+    labels: &'l Section,
     name: &'l str,
     router: &'l Object,
     route: Route,
+    /// Whether the route only keeps a path that the rule excludes from reaching the service.
+    is_excluded: bool,
 }
 
 /// Adds the routes of all services, and the ports that they forward to.
@@ -45,25 +47,12 @@ pub(super) fn add_routes(project: &mut Project<'_>, services: &mut Services, roo
             let hint = "move the labels to `labels`, so that no middleware is missed";
             project.error(file.at, "`label_file` cannot be used with `--traefik-routes`", hint);
         }
-        all.extend(node.map(|node| (task.clone(), labels::read(project, node))));
+        all.extend(node.map(|node| (task.clone(), labels::read(project, task, node))));
     }
-    let defined = defined_middlewares(&all);
-    let mut candidates = Vec::new();
-    for (task, labels) in &all {
-        if let Some(unused) = labels.services.values().next().filter(|_| labels.routers.is_empty()) {
-            let text = "the service gets no route, because its labels have no router with a `Host` rule";
-            project.note(unused.at, text);
-        }
-        for (name, router) in &labels.routers {
-            match routes(project, name, router, &defined) {
-                Ok(routes) => {
-                    let candidate = |route| Candidate { task, labels, name, router, route };
-                    candidates.extend(routes.into_iter().map(candidate));
-                }
-                Err(refusal) => refuse(project, name, router.at, refusal),
-            }
-        }
-    }
+
+    let entry_points = EntryPoints::of(services);
+    let defined = defined_middlewares(&all, |labels| &labels.http);
+    let candidates = candidates(project, &all, &defined, &entry_points);
     if let Some(first) = candidates.iter().map(|it| it.router.at).min() {
         check_static_configuration(project, root, first);
     }
@@ -74,6 +63,57 @@ pub(super) fn add_routes(project: &mut Project<'_>, services: &mut Services, roo
             refuse(project, candidate.name, candidate.router.at, refusal);
         }
     }
+
+    let defined = defined_middlewares(&all, |labels| &labels.tcp);
+    for (task, labels) in &all {
+        let Some(service) = services.get_mut(task) else { continue };
+        for (name, router) in &labels.tcp.routers {
+            match tcp::add_routes((name, router), (&labels.tcp, &defined), &entry_points, service) {
+                Ok(()) => project.needs(
+                    router.at,
+                    "an ingress node",
+                    "a TCP router becomes a route on the ingress nodes",
+                ),
+                Err(refusal) => refuse(project, name, router.at, refusal),
+            }
+        }
+        for (name, router) in &labels.udp.routers {
+            refuse(
+                project,
+                name,
+                router.at,
+                Refusal("routes do not carry UDP".to_owned(), tcp::PUBLISH_INSTEAD),
+            );
+        }
+    }
+}
+
+fn candidates<'l>(
+    project: &mut Project<'_>,
+    all: &'l [(String, Labels)],
+    defined: &Objects,
+    entry_points: &EntryPoints,
+) -> Vec<Candidate<'l>> {
+    let mut candidates = Vec::new();
+    for (task, Labels { http: labels, .. }) in all {
+        if let Some(unused) = labels.services.values().next().filter(|_| labels.routers.is_empty()) {
+            let text = "the service gets no route, because its labels have no router with a `Host` rule";
+            project.risk(unused.at, text);
+        }
+
+        for (name, router) in &labels.routers {
+            match router::routes(project, (name, router), defined, entry_points) {
+                Ok(routes) => {
+                    let candidate =
+                        |route, is_excluded| Candidate { task, labels, name, router, route, is_excluded };
+                    candidates.extend(routes.served.into_iter().map(|route| candidate(route, false)));
+                    candidates.extend(routes.excluded.into_iter().map(|route| candidate(route, true)));
+                }
+                Err(refusal) => refuse(project, name, router.at, refusal),
+            }
+        }
+    }
+    candidates
 }
 
 fn refuse(project: &mut Project<'_>, router: &str, at: Span, Refusal(reason, remedy): Refusal) {
@@ -82,8 +122,8 @@ fn refuse(project: &mut Project<'_>, router: &str, at: Span, Refusal(reason, rem
 }
 
 /// Returns the middlewares of all services. As in Traefik, a name with conflicting definitions is left out.
-fn defined_middlewares(all: &[(String, Labels)]) -> Objects {
-    let definitions = || all.iter().flat_map(|(_, labels)| &labels.middlewares);
+fn defined_middlewares(all: &[(String, Labels)], section: fn(&Labels) -> &Section) -> Objects {
+    let definitions = || all.iter().flat_map(|(_, labels)| &section(labels).middlewares);
     let mut defined: Objects = definitions().map(|(name, it)| (name.clone(), it.clone())).collect();
     for (name, middleware) in definitions() {
         if defined.get(name).is_some_and(|other| other.options != middleware.options) {
@@ -108,81 +148,6 @@ fn check_static_configuration(project: &mut Project<'_>, root: &Node, first_rout
     project.needs(first_router, "an ingress node", text);
 }
 
-/// Returns one route for each host and path of a router.
-fn routes(
-    project: &mut Project<'_>,
-    name: &str,
-    router: &Object,
-    defined: &Objects,
-) -> Result<Vec<Route>, Refusal> {
-    // A router for `noop@internal` may keep requests away from another router.
-    if router.get("service").is_some_and(|it| it.ends_with("@internal") && it != "noop@internal") {
-        project.note(router.at, format!("the router {} is ignored: it leads to Traefik itself", quote(name)));
-        return Ok(Vec::new());
-    }
-    let has_tls = has_tls(router)?;
-    let rule = router.get("rule").unwrap_or_default();
-    if has_tls == Some(false) && !rule.contains("Path") && middlewares::redirects_to_https(router, defined) {
-        let text = format!("the router {} is not needed: routes redirect HTTP to HTTPS", quote(name));
-        project.inform(router.at, text);
-        return Ok(Vec::new());
-    }
-    let unsupported = || {
-        let remedy = "use only `Host`, alone or with `PathPrefix`, and set all variables in the rule";
-        Refusal(format!("its rule {} is not supported", quote(rule)), remedy)
-    };
-    let mut routes = Vec::new();
-    for rule::Match { host, prefix } in rule::parse(rule).ok_or_else(unsupported)? {
-        let host = host.filter(|it| !it.is_empty() && !it.ends_with('.')).ok_or_else(unsupported)?;
-        let mut route = Route::new(host.to_ascii_lowercase());
-        if let Some(path) = prefix.map(|it| it.trim_end_matches('/')).filter(|path| !path.is_empty()) {
-            path.clone_into(&mut route.path);
-            let text = format!(
-                "the prefix matches whole segments, so the route and its middlewares apply to `{path}` and `{path}/a`, but not to `{path}-old`"
-            );
-            project.note(router.at, text);
-        }
-        let is_public = route.host.contains('.') && !route.host.ends_with(".localhost");
-        if !has_tls.unwrap_or(is_public) {
-            route.tls = RouteTls::None;
-        } else if has_tls.is_none() {
-            let text = format!(
-                "{} is served over HTTPS; for plain HTTP, set the router's `entrypoints` to `web`",
-                route.host
-            );
-            project.note(router.at, text);
-        }
-        if !routes.contains(&route) {
-            routes.push(route);
-        }
-    }
-    Ok(routes)
-}
-
-/// Checks the options of a router, and returns whether it uses TLS. `None` means that this depends on Traefik's own
-/// configuration.
-fn has_tls(router: &Object) -> Result<Option<bool>, Refusal> {
-    const KNOWN: [&str; 7] =
-        ["rule", "entrypoints", "middlewares", "service", "priority", "tls", "tls.certresolver"];
-    let options = || router.options.keys().map(String::as_str);
-    if let Some(option) = options().find(|it| !KNOWN.contains(it) && !it.starts_with("tls.domains")) {
-        let reason = format!("its option {} has no translation", quote(option));
-        return Err(Refusal(reason, "remove the label if the service is safe without it"));
-    }
-    let entry_points = router.list("entrypoints");
-    let uses =
-        |names: &[&str]| entry_points.iter().any(|it| names.contains(&it.to_ascii_lowercase().as_str()));
-    let (http, https) = (uses(&HTTP_ENTRY_POINTS), uses(&HTTPS_ENTRY_POINTS));
-    if let Some(name) = entry_points.first().filter(|_| !http && !https) {
-        let reason =
-            format!("its entry point {} may be private, but routes use the public ports", quote(name));
-        return Err(Refusal(reason, "if the route is public, set `entrypoints` to `websecure` or `web`"));
-    }
-    let explicit = router.get("tls").map(|it| it.is_empty() || is_true(it));
-    let implied = options().any(|it| it.starts_with("tls.")).then_some(true);
-    Ok(explicit.or(implied).or((http != https).then_some(https)))
-}
-
 fn add_route(
     project: &mut Project<'_>,
     candidate: &Candidate<'_>,
@@ -190,19 +155,94 @@ fn add_route(
     defined: &Objects,
     service: &mut Service,
 ) -> Result<(), Refusal> {
-    let (router, mut route) = (candidate.router, candidate.route.clone());
-    let is_plain = |route: &Route| route.tls == RouteTls::None;
-    for other in all.iter().filter(|other| other.route.host == route.host) {
-        if other.route.path == route.path && is_plain(&route) && !is_plain(&other.route) {
-            let text =
-                format!("the router {} is replaced by a redirect from HTTP to HTTPS", quote(candidate.name));
-            project.note(router.at, text);
-            return Ok(());
+    let Candidate { name, router, labels, .. } = *candidate;
+    if is_replaced(project, candidate, all) {
+        return Ok(());
+    }
+    if !candidate.is_excluded {
+        check_priority(candidate, all)?;
+    }
+
+    let mut route = candidate.route.clone();
+    let mut backend = labels.services.values().next();
+    if candidate.is_excluded {
+        project.note(router.at, format!("{} answers with 403, because the rule excludes it", route.name()));
+    } else if router.get("service") == Some("noop@internal") {
+        middlewares::apply(project, router, defined, &mut route)?;
+        if !route.redirect_rules.is_empty() {
+            let reason =
+                "it only redirects, but a route forwards the requests that match no pattern".to_owned();
+            return Err(Refusal(reason, "set its `service` to the service that should get those requests"));
         }
-        let is_broader = other.route.path != route.path && route.path.starts_with(&other.route.path);
+        project
+            .note(router.at, format!("{} answers with 403, because its router has no service", route.name()));
+        route = router::closed(candidate.route.clone());
+    } else {
+        middlewares::apply(project, router, defined, &mut route)?;
+        backend = backend::find(name, router, &labels.services)?;
+        backend.into_iter().try_for_each(|it| backend::apply(project, it, &mut route))?;
+    }
+
+    note_prefix(project, router, &route);
+    let target = backend::target_port(backend, service)?;
+    backend::attach(service, router.at, target, route)
+}
+
+fn is_plain(route: &Route) -> bool {
+    route.tls == RouteTls::None
+}
+
+/// Returns whether another router serves the host and the path of a candidate instead.
+fn is_replaced(project: &mut Project<'_>, candidate: &Candidate<'_>, all: &[Candidate<'_>]) -> bool {
+    let route = &candidate.route;
+    let mut same_path =
+        all.iter().filter(|other| other.route.host == route.host && other.route.path == route.path);
+
+    if candidate.is_excluded {
+        let has_tls_twin = |other: &Route| other.exact == route.exact && is_plain(route) && !is_plain(other);
+        // A router that excludes one exact path also serves that path's prefix, but not the path itself.
+        let serves = |other: &Candidate<'_>| {
+            let is_own_prefix = other.route.exact != route.exact && excludes(all, other, route);
+            !other.is_excluded && router::covers(&other.route, route) && !is_own_prefix
+        };
+        return same_path.any(|other| serves(other) || (other.is_excluded && has_tls_twin(&other.route)));
+    }
+
+    let is_tls_twin = |other: &Candidate<'_>| {
+        !other.is_excluded && other.route.exact == route.exact && !is_plain(&other.route)
+    };
+    let is_replaced = is_plain(route) && same_path.any(is_tls_twin);
+    if is_replaced {
+        let text =
+            format!("the router {} is replaced by a redirect from HTTP to HTTPS", quote(candidate.name));
+        project.note(candidate.router.at, text);
+    }
+    is_replaced
+}
+
+/// Returns whether the router of `candidate` excludes the paths of a route.
+fn excludes(all: &[Candidate<'_>], candidate: &Candidate<'_>, route: &Route) -> bool {
+    let mut of_router = all.iter().filter(|it| it.is_excluded && std::ptr::eq(it.router, candidate.router));
+    of_router.any(|it| it.route.host == route.host && router::covers(&it.route, route))
+}
+
+/// Fails if Traefik would give the candidate's requests to a broader router, which may have other access rules.
+fn check_priority(candidate: &Candidate<'_>, all: &[Candidate<'_>]) -> Result<(), Refusal> {
+    let route = &candidate.route;
+    let wildcard = wildcard_of(&route.host);
+
+    for other in all.iter().filter(|other| !other.is_excluded && other.route.name() != route.name()) {
+        let has_host = other.route.host == route.host || wildcard.as_ref() == Some(&other.route.host);
+        let has_path = if other.route.exact {
+            router::covers(&other.route, route)
+        } else {
+            route.path.starts_with(&other.route.path)
+        };
+        let is_broader = has_host && has_path && !excludes(all, other, route);
+
         if is_broader
-            && is_plain(&route) == is_plain(&other.route)
-            && priority(other.router) > priority(router)
+            && is_plain(route) == is_plain(&other.route)
+            && priority(other.router) > priority(candidate.router)
         {
             let reason = format!(
                 "the router {} has a higher priority, but among routes the longest path wins",
@@ -211,71 +251,29 @@ fn add_route(
             return Err(Refusal(reason, "give this router a higher `priority`, or remove it"));
         }
     }
-    middlewares::apply(project, router, defined, &mut route)?;
-    let target = target_port(project, candidate, service)?;
-    let is_first = service.routes.iter().all(|(port, _)| *port != target);
-    match service.ports.iter_mut().find(|port| port.target == target && port.protocol != Protocol::Udp) {
-        // A routed port without a number or an address would no longer be published.
-        Some(port) if is_first && port.host.is_none() => {
-            _ = port.address.get_or_insert(Ipv4Addr::UNSPECIFIED.into())
-        }
-        Some(_) => {}
-        None => service.ports.push(PublishedPort::dynamic(router.at, target)),
-    }
-    service.routes.push((target, route));
     Ok(())
+}
+
+fn note_prefix(project: &mut Project<'_>, router: &Object, route: &Route) {
+    if route.exact || route.path == "/" {
+        return;
+    }
+
+    let path = &route.path;
+    let text = format!(
+        "the prefix matches whole segments, so the route and its middlewares apply to `{path}` and `{path}/a`, but not to `{path}-old`"
+    );
+    if route.has_access_rules() {
+        project.risk(router.at, text);
+    } else {
+        project.note(router.at, text);
+    }
 }
 
 /// Returns the priority of a router, which defaults to the length of its rule.
 fn priority(router: &Object) -> i64 {
     let explicit = router.get("priority").and_then(|it| it.parse().ok()).filter(|it| *it != 0);
     explicit.unwrap_or_else(|| router.get("rule").map_or(0, str::len) as i64)
-}
-
-/// Returns the container port of a router's service.
-fn target_port(
-    project: &mut Project<'_>,
-    candidate: &Candidate<'_>,
-    service: &Service,
-) -> Result<u16, Refusal> {
-    const REMEDY: &str = "add the label `traefik.http.services.NAME.loadbalancer.server.port`, and set the router's `service` to NAME";
-    let unknown = || Refusal("the labels of this service do not give its port".to_owned(), REMEDY);
-    let backends = &candidate.labels.services;
-    let backend = match candidate.router.get("service") {
-        Some(name) if local_name(name).contains('@') => {
-            let reason = format!("its service {} is not a service of this file", quote(name));
-            return Err(Refusal(reason, "remove the router if the other routes are safe without it"));
-        }
-        Some(name) => Some(backends.get(&local_name(name)).ok_or_else(unknown)?),
-        None if backends.len() > 1 => return Err(unknown()),
-        None => backends.values().next(),
-    };
-    for (option, value) in backend.iter().flat_map(|it| &it.options) {
-        match (option.as_str(), value.as_str()) {
-            (PORT_OPTION, _)
-            | ("loadbalancer.server.scheme", "http")
-            | ("loadbalancer.passhostheader", "true") => {}
-            _ if option.starts_with("loadbalancer.healthcheck") => {
-                let text = "Traefik's health check is ignored: routes use the service's `healthcheck`";
-                project.note(candidate.router.at, text);
-            }
-            _ if option.starts_with("loadbalancer.sticky") => {
-                let text = "sticky sessions are ignored: any replica may get a client's next request";
-                project.note(candidate.router.at, text);
-            }
-            _ => {
-                let reason = format!("{} of its service has no translation", quote(option));
-                return Err(Refusal(reason, "remove the label if the service works without it"));
-            }
-        }
-    }
-    if let Some(port) = backend.and_then(|it| it.get(PORT_OPTION)) {
-        return port.parse().map_err(|_| unknown());
-    }
-    let exposed =
-        service.task.container().into_iter().flat_map(|it| &it.expose).filter_map(|it| it.parse().ok());
-    let ports: BTreeSet<u16> = service.ports.iter().map(|port| port.target).chain(exposed).collect();
-    ports.first().copied().filter(|_| ports.len() == 1).ok_or_else(unknown)
 }
 
 #[cfg(test)]
