@@ -166,7 +166,8 @@ fn ports(
 
 /// Returns the ports that Traefik labels refer to and that are not published yet.
 fn traefik_ports(at: Span, container: &Container, published: &[PublishedPort]) -> Vec<PublishedPort> {
-    let named = traefik_labels(container).filter(|(key, _)| key.ends_with(PORT_LABEL_SUFFIX));
+    let named =
+        traefik_labels(container).filter(|(key, _)| key.to_ascii_lowercase().ends_with(PORT_LABEL_SUFFIX));
     let targets: BTreeSet<u16> = named.filter_map(|(_, port)| port.trim().parse().ok()).collect();
     let is_new = |target: &u16| published.iter().all(|port| port.target != *target);
     targets.into_iter().filter(is_new).map(|target| PublishedPort::dynamic(at, target)).collect()

@@ -1,5 +1,7 @@
 //! Converts a service's Registrator variables and Traefik labels to service registrations.
 
+use std::collections::BTreeMap;
+
 use jobspec::registrator::{self, PREFIX, ServiceLabels};
 use jobspec::validate::rules;
 use proto::model::{Check, Container, Group, HttpProbe, Initial, Probe, Protocol, Service, Task};
@@ -10,7 +12,7 @@ use super::project::Project;
 use super::value::Span;
 use crate::duration;
 
-/// The suffix of the Traefik label that sets the container port. The label is not copied to the tags, because
+/// The suffix of the Traefik label that sets the container port. Its tag has an empty value, because
 /// the registry provides the host port.
 pub(super) const PORT_LABEL_SUFFIX: &str = ".loadbalancer.server.port";
 
@@ -25,11 +27,14 @@ pub(super) fn add_services(
 ) {
     let task = &service.task;
     let Some(container) = task.container() else { return };
-    let routed = traefik_route(container, ports).filter(|_| project.options.traefik_consul);
+    let mut routed =
+        if project.options.traefik_consul { traefik_tags(container, ports) } else { BTreeMap::new() };
     let uses_registrator = uses_registrator(task);
     for (port, target) in ports {
-        let is_routed = routed.as_ref().is_some_and(|(routed, _)| routed == target);
-        if !uses_registrator && !is_routed {
+        let is_udp = group.ports.get(port).is_some_and(|port| port.protocol == Protocol::Udp);
+        let has_tcp_twin = is_udp && ports.iter().any(|(other, number)| other != port && number == target);
+        let traefik_tags = if has_tcp_twin { None } else { routed.remove(target) };
+        if !uses_registrator && traefik_tags.is_none() {
             continue;
         }
         let plain = |(key, text): (&String, &String)| (key.clone(), text.replace("$${", "${"));
@@ -40,15 +45,15 @@ pub(super) fn add_services(
             continue;
         }
         let is_named = labels.port_specific.contains("name");
-        let name = labels.take("name").unwrap_or_else(|| match uses_registrator {
-            true => registrator::default_name(&container.image).to_owned(),
-            false => service.name.clone(),
-        });
-        let name = if ports.len() > 1 && !is_named { format!("{name}-{target}") } else { name };
+        // Traefik merges the instances of a name, so it must not be the Compose name, which other projects have too. The
+        // default name has the namespace and the job.
+        let default = uses_registrator.then(|| registrator::default_name(&container.image).to_owned());
+        let name = labels.take("name").or(default);
+        let name =
+            name.map(|name| if ports.len() > 1 && !is_named { format!("{name}-{target}") } else { name });
         let mut tags = labels.take("tags").map(|text| registrator::parse_tags(&text)).unwrap_or_default();
-        tags.extend(routed.iter().filter(|_| is_routed).flat_map(|(_, tags)| tags.clone()));
+        tags.extend(traefik_tags.into_iter().flatten());
         labels.take("id");
-        let is_udp = group.ports.get(port).is_some_and(|port| port.protocol == Protocol::Udp);
         let checks = check(project, service.at, &mut labels).filter(|_| !is_udp).into_iter().collect();
         labels.values.retain(|key, text| {
             let is_valid = Service::is_valid_meta(key, text);
@@ -59,7 +64,7 @@ pub(super) fn add_services(
             is_valid
         });
         group.services.push(Service {
-            name: Some(valid_service_name(project, service.at, &name)),
+            name: name.map(|name| valid_service_name(project, service.at, &name)),
             port: Some(port.clone()),
             checks,
             tags,
@@ -92,16 +97,64 @@ pub(super) fn traefik_labels(container: &Container) -> impl Iterator<Item = (&St
     container.labels.iter().filter(move |(key, _)| is_enabled && key.starts_with("traefik."))
 }
 
-/// Returns the container port that Traefik routes to, and the Traefik labels as tags. Returns `None` if
-/// Traefik is not used.
-fn traefik_route(container: &Container, ports: &[(String, u16)]) -> Option<(u16, Vec<String>)> {
-    let labels = || traefik_labels(container);
-    labels().next()?;
-    let named = labels().find(|(key, _)| key.ends_with(PORT_LABEL_SUFFIX));
-    let port = named.and_then(|(_, port)| port.trim().parse().ok());
-    let port = port.or_else(|| ports.first().map(|(_, target)| *target))?;
-    let tags = labels().filter(|(key, _)| !key.ends_with(PORT_LABEL_SUFFIX));
-    Some((port, tags.map(|(key, text)| format!("{key}={text}")).collect()))
+/// Returns the Traefik labels as tags, by the container port to which they lead. A registration has only one port, so
+/// each Traefik service goes to the registration of its port, together with its routers.
+fn traefik_tags(container: &Container, ports: &[(String, u16)]) -> BTreeMap<u16, Vec<String>> {
+    let labels: BTreeMap<String, &str> =
+        traefik_labels(container).map(|(key, text)| (key.to_ascii_lowercase(), text.trim())).collect();
+    let port_of_service = |protocol: &str, name: &str| {
+        let name = name.split('@').next()?.to_ascii_lowercase();
+        labels.get(&format!("traefik.{protocol}.services.{name}{PORT_LABEL_SUFFIX}"))?.parse::<u16>().ok()
+    };
+    let first_port = |prefix: &str| {
+        let mut named =
+            labels.iter().filter(|(key, _)| key.starts_with(prefix) && key.ends_with(PORT_LABEL_SUFFIX));
+        named.find_map(|(_, port)| port.parse::<u16>().ok())
+    };
+    let Some(default) = first_port("").or(ports.first().map(|(_, target)| *target)) else {
+        return BTreeMap::new();
+    };
+
+    let (mut by_port, mut common) = (BTreeMap::<u16, Vec<String>>::new(), Vec::new());
+    for (key, text) in traefik_labels(container) {
+        let key_in_lowercase = key.to_ascii_lowercase();
+        let port = match key_in_lowercase.split('.').collect::<Vec<_>>()[..] {
+            [_, protocol, "services", name, ..] => port_of_service(protocol, name),
+            [_, protocol, "routers", name, ..] => {
+                match labels.get(&format!("traefik.{protocol}.routers.{name}.service")) {
+                    Some(service) => port_of_service(protocol, service),
+                    None => first_port(&format!("traefik.{protocol}.")),
+                }
+            }
+            [_, _, "middlewares", ..] => None,
+            _ => {
+                common.push(traefik_tag(key, text));
+                continue;
+            }
+        };
+        by_port.entry(port.unwrap_or(default)).or_default().push(traefik_tag(key, text));
+    }
+
+    if !common.is_empty() {
+        by_port.entry(default).or_default();
+    }
+    by_port.into_iter().map(|(port, tags)| (port, [common.clone(), tags].concat())).collect()
+}
+
+fn traefik_tag(key: &str, text: &str) -> String {
+    let key_in_lowercase = key.to_ascii_lowercase();
+    if key_in_lowercase.ends_with(PORT_LABEL_SUFFIX) {
+        // Without any tag, the Traefik service would lose the name by which routers refer to it.
+        return format!("{key}=");
+    }
+
+    if key_in_lowercase.ends_with(".middlewares") || key_in_lowercase.ends_with(".service") {
+        return format!(
+            "{key}={}",
+            text.replace("@swarm", "@consulcatalog").replace("@docker", "@consulcatalog")
+        );
+    }
+    format!("{key}={text}")
 }
 
 /// Converts the `SERVICE_CHECK_*` settings to a health check. `check_deregister_after` is ignored, because

@@ -310,8 +310,12 @@ fn traefik_port_is_published_and_registered_only_on_request() {
     let group = &converted.jobs.expect("right")[0].groups["web"];
     assert_eq!(group.ports["web-8080"], Port { to: Some(8080), ..Port::DYNAMIC });
     let service = &group.services[0];
-    assert_eq!((service.name.as_deref(), service.port.as_deref()), (Some("web"), Some("web-8080")));
-    assert_eq!(service.tags, ["traefik.enable=true"], "Consul provides the host port");
+    assert_eq!((service.name.as_deref(), service.port.as_deref()), (None, Some("web-8080")));
+    assert_eq!(
+        service.tags,
+        ["traefik.enable=true", "traefik.http.services.web.loadbalancer.server.port="],
+        "Consul provides the host port"
+    );
 }
 
 #[test]
