@@ -94,6 +94,7 @@ impl ComposeArgs {
             profiles: self.profile.clone(),
             project: self.project_name.clone(),
             stack: self.stack.clone(),
+            lacks_ingress: false,
             traefik_routes: self.traefik_routes,
             spread: self.spread,
             embed_files: self.embed_files,

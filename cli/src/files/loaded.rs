@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use import::Format;
 use import::compose::ProjectInfo;
 use import::monexec::ConsulSection;
 use import::monexec::Notifications;
-use import::{Format, Note};
 use jobspec::yaml::Diagnostics;
 use proto::ids::JobKey;
 use proto::model::{Job, Service};
 
 use super::CheckedFile;
+use super::notes::{self, Detail};
 use crate::output::Stderr;
 
 /// The jobs of all valid files.
@@ -24,6 +25,8 @@ pub struct Loaded {
     /// The notification sections of the monexec files, each with the name of its file.
     pub notifications: Vec<(String, Result<Notifications, Diagnostics>)>,
     pub compose_jobs: BTreeSet<JobKey>,
+    /// The Compose jobs that are Swarm stacks.
+    pub stack_jobs: BTreeSet<JobKey>,
     formats: BTreeSet<Format>,
     monexec_jobs: BTreeSet<JobKey>,
     /// Each formatted note, and whether it applies only to a cluster.
@@ -41,6 +44,7 @@ impl Loaded {
     pub(super) fn from_checked(checked: Vec<CheckedFile>) -> Self {
         let mut loaded = Self::default();
         for file in checked {
+            let is_stack = file.is_stack();
             let Ok(jobs) = file.result else { continue };
             let keys = jobs.iter().map(|job| job.key.clone());
             let read_as = |tool| (format!("{}: read as a {tool} file", file.name), false);
@@ -51,6 +55,7 @@ impl Loaded {
                     loaded.notes.push(read_as("monexec"));
                 }
                 Format::Compose => {
+                    loaded.stack_jobs.extend(keys.clone().filter(|_| is_stack));
                     loaded.compose_jobs.extend(keys);
                     loaded.notes.push(read_as("docker-compose"));
                 }
@@ -60,8 +65,7 @@ impl Loaded {
             loaded.consul.extend(file.consul.map(|section| (file.name.clone(), section)));
             loaded.notifications.extend(file.notifications.map(|sections| (file.name.clone(), sections)));
             loaded.formats.insert(file.format);
-            let notes = file.notes.iter().map(|note| (format_note(&file.name, note), note.in_cluster_only));
-            loaded.notes.extend(notes);
+            loaded.notes.extend(notes::lines(&file.name, &file.notes, is_stack.then_some(Detail::Brief)));
         }
         loaded
     }
@@ -107,12 +111,7 @@ impl Loaded {
 /// Prints the conversion notes of these files, one per line.
 pub fn print_notes(checked: &[CheckedFile], stderr: Stderr) {
     for file in checked {
-        file.notes.iter().for_each(|note| stderr.notice(&format_note(&file.name, note)));
+        let lines = notes::lines(&file.name, &file.notes, file.is_stack().then_some(Detail::Full));
+        lines.iter().for_each(|(line, _)| stderr.notice(line));
     }
-}
-
-/// Formats a note as `file:line: text`.
-#[must_use]
-pub fn format_note(file: &str, note: &Note) -> String {
-    format!("{}:{}: {}", note.file.as_deref().unwrap_or(file), note.line, note.text)
 }

@@ -5,6 +5,7 @@ mod applicable;
 mod compose;
 mod disk;
 mod loaded;
+mod notes;
 mod options;
 mod origin;
 mod variables;
@@ -23,7 +24,8 @@ use proto::model::{DEFAULT_NAMESPACE, Job, Origin};
 use crate::output::{count, shell_quote};
 pub use compose::ComposeArgs;
 use disk::Disk;
-pub use loaded::{Loaded, format_note, print_notes};
+pub use loaded::{Loaded, print_notes};
+pub use notes::format_note;
 pub use options::{Format, ReadOptions};
 pub use origin::{SET_FILE, job_set};
 pub use variables::Variables;
@@ -46,6 +48,8 @@ pub struct CheckedFile {
     consul: Option<import::monexec::ConsulSection>,
     /// The result with `--embed-files`, for a Compose project whose node the command has yet to choose.
     pub embedded: Option<Box<CheckedFile>>,
+    /// The result for a cluster without an ingress node, for a stack with TCP routes that the command submits.
+    pub without_ingress: Option<Box<CheckedFile>>,
     /// The notification sections of a monexec file. Their errors matter only to the commands that use them.
     pub notifications: Option<Result<Notifications, Diagnostics>>,
     /// The variables that the file's jobs declare.
@@ -53,6 +57,11 @@ pub struct CheckedFile {
 }
 
 impl CheckedFile {
+    #[must_use]
+    pub fn is_stack(&self) -> bool {
+        self.project.as_ref().is_some_and(|project| project.is_stack)
+    }
+
     fn unreadable(name: impl Into<String>, reason: String) -> Self {
         Self::failed(name.into(), FileError::Unreadable(reason))
     }
@@ -66,6 +75,7 @@ impl CheckedFile {
             project: None,
             consul: None,
             embedded: None,
+            without_ingress: None,
             notifications: None,
             variables: BTreeSet::new(),
         }
@@ -278,6 +288,7 @@ fn check_one(path: &Path, context: ReadContext<'_>) -> CheckedFile {
             project,
             consul,
             embedded: None,
+            without_ingress: None,
             variables,
         }
     };
@@ -286,6 +297,13 @@ fn check_one(path: &Path, context: ReadContext<'_>) -> CheckedFile {
         let mut options = context.import_options.clone();
         options.compose.embed_files = true;
         file.embedded = Some(Box::new(read(&options)));
+    }
+
+    let has_tcp_routes = file.result.iter().flatten().flat_map(Job::routes).any(|route| route.tcp.is_some());
+    if file.is_stack() && has_tcp_routes && context.options.compose.has_node {
+        let mut options = context.import_options.clone();
+        options.compose.lacks_ingress = true;
+        file.without_ingress = Some(Box::new(read(&options)));
     }
     file
 }

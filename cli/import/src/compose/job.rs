@@ -16,7 +16,7 @@ use super::naming::unique_name;
 use super::project::Project;
 use super::service::service;
 use super::value::{Node, Span};
-use super::{keys, permissions, references, traefik, volumes};
+use super::{keys, permissions, references, stack, traefik, volumes};
 
 pub(super) const NO_SERVICES: &str = "the file has no `services`";
 pub(super) const SERVICES_HINT: &str = "for example `services: {web: {image: nginx}}`";
@@ -57,6 +57,10 @@ pub(super) fn job(
     check_cycles(project, &services);
     mark_steps(project, &mut services);
     note_remote(project, &services);
+    note_udp(project, root, &services);
+    if project.is_stack() {
+        stack::report_risks(project, &services);
+    }
     let partitions = partition(project, services);
     check_awaited_groups(project, &partitions);
     let spans = partitions.iter().map(|(name, part)| (name.clone(), part.at())).collect();
@@ -180,7 +184,14 @@ fn note_remote(project: &mut Project<'_>, services: &Services) {
     if let Some(service) =
         services.values().find(is_remote).filter(|_| services.len() > 1 && !project.is_stack())
     {
-        let text = "with `--spread` or `mode: global`, services on different nodes reach each other by name only over TCP, and do not share volumes";
+        let text = match project.options.spread {
+            true => {
+                "with `--spread`, services reach each other by name only over TCP, even on one node, and services on different nodes do not share volumes"
+            }
+            false => {
+                "with `mode: global`, services on different nodes reach each other by name only over TCP, and do not share volumes"
+            }
+        };
         project.note(service.at, text);
     }
     let is_internal = |it: &&Service| !it.networks.is_empty() && it.networks.values().all(|net| net.internal);
@@ -191,8 +202,23 @@ fn note_remote(project: &mut Project<'_>, services: &Services) {
                 "{} has only internal networks, so it cannot connect to services on other nodes; remove {remedy}",
                 quote(&service.name)
             );
-            project.note(service.at, text);
+            project.risk(service.at, text);
         }
+    }
+}
+
+/// Notes the first sign that the services of a spread project use UDP. A node also reports the datagrams that it refuses.
+fn note_udp(project: &mut Project<'_>, root: &Node, services: &Services) {
+    /// StatsD and Jaeger's agent use UDP by default.
+    const SIGNS: [&str; 4] = ["udp", "statsd", ":8125", ":6831"];
+    if !project.options.spread || services.len() < 2 {
+        return;
+    }
+
+    let is_sign = |text: &str| SIGNS.iter().any(|sign| text.to_ascii_lowercase().contains(sign));
+    if let Some(node) = root.get("services").and_then(|all| all.find_text(&is_sign)) {
+        let text = "UDP to a service name is lost, even on one node; use TCP, or publish the UDP port and send to the address of its node";
+        project.risk(node.at, text);
     }
 }
 

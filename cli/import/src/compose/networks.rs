@@ -110,10 +110,14 @@ fn network(project: &mut Project<'_>, key: &str, node: &Node) -> NamedNetwork {
     } else if let Some(driver) = driver.filter(|driver| !matches!(*driver, "macvlan" | "ipvlan")) {
         project.needs_installed(node.at, &format!("the network plugin {}", quote(driver)));
     }
+    // With `--spread`, Docker would answer a name with the containers of the caller's node, so UDP would depend on the
+    // placement. A bridge in a stack is local to its node, as in Swarm.
+    let spans_nodes =
+        project.options.spread && !project.is_stack() && matches!(driver, None | Some("overlay"));
     NamedNetwork {
         name,
         external,
-        cluster: false,
+        cluster: spans_nodes && internal != Some(true),
         internal: internal == Some(true),
         ipv6: ipv6 == Some(true),
         driver: driver.filter(|driver| *driver != "overlay").map(str::to_owned),
@@ -138,7 +142,7 @@ fn overlay(project: &mut Project<'_>, name: String, node: &Node) -> NamedNetwork
     let internal = node.get("internal").filter(|node| project.flag(node, "internal") == Some(true));
     if let Some(node) = internal {
         let text = "on an `internal` network, a name refers to the replicas on the caller's node if there are any, and other stacks must repeat this definition instead of `external`";
-        project.note(node.at, text);
+        project.risk(node.at, text);
     }
     NamedNetwork { name, cluster: true, internal: internal.is_some(), ..NamedNetwork::default() }
 }

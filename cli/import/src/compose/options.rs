@@ -18,6 +18,8 @@ pub struct Options {
     pub project: Option<String>,
     /// Reads the file as `docker stack deploy` does, as the stack of this name. It implies `spread`.
     pub stack: Option<String>,
+    /// Whether the cluster has no ingress node, so that the ports of a stack must be published on its own nodes.
+    pub lacks_ingress: bool,
     /// Whether the Traefik labels of containers become routes. The `deploy.labels` of a stack do so anyway.
     pub traefik_routes: bool,
     /// Whether the services may run on different nodes.

@@ -41,7 +41,7 @@ fn node_attribute(project: &mut Project<'_>, node: &Node, name: &str, hint: &str
     }
     let Some(label) = name.strip_prefix("node.labels.").or_else(|| name.strip_prefix("engine.labels."))
     else {
-        project.note(node.at, format!("the unknown node attribute {} is ignored: {hint}", quote(name)));
+        project.risk(node.at, format!("the unknown node attribute {} is ignored: {hint}", quote(name)));
         return None;
     };
     let is_plain = !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');

@@ -22,12 +22,14 @@ pub(super) struct PublishedPort {
     pub host: Option<u16>,
     pub address: Option<IpAddr>,
     pub protocol: Protocol,
+    /// Whether Swarm would publish the port on its routing mesh, which it does without `mode: host`.
+    pub is_on_mesh: bool,
 }
 
 impl PublishedPort {
     /// Returns a TCP port whose number on the node the agent chooses.
     pub const fn dynamic(at: Span, target: u16) -> Self {
-        Self { at, name: None, target, host: None, address: None, protocol: Protocol::Tcp }
+        Self { at, name: None, target, host: None, address: None, protocol: Protocol::Tcp, is_on_mesh: false }
     }
 }
 
@@ -131,8 +133,16 @@ fn parse_host_ip(text: &str) -> Result<Option<IpAddr>, AddrParseError> {
 fn expand(project: &mut Project<'_>, node: &Node, raw: PortEntry) -> Vec<PublishedPort> {
     let PortEntry { name, target, host, address, protocol } = raw;
     let length = |(first, last): (u16, u16)| usize::from(last - first) + 1;
-    let port =
-        |target, host| PublishedPort { at: node.at, name: name.clone(), target, host, address, protocol };
+    let is_on_mesh = node.get("mode").and_then(Node::text) != Some("host");
+    let port = |target, host| PublishedPort {
+        at: node.at,
+        name: name.clone(),
+        target,
+        host,
+        address,
+        protocol,
+        is_on_mesh,
+    };
     // One port beyond the limit is enough for the caller to reject the range.
     let targets = (target.0..=target.1).take(PORTS_PER_GROUP + 1);
     match host {

@@ -77,7 +77,7 @@ pub(super) fn apply(project: &mut Project<'_>, group: &mut Group, configs: Vec<(
             project
                 .note(at, "`update_config` is ignored: services that share a network are updated together");
         } else if is_unique && config.order == Some(Order::StartFirst) {
-            project.note(at, "`order: start-first` is ignored: two containers cannot share a host port, a name or an address");
+            project.risk(at, "`order: start-first` is ignored: two containers cannot share a host port, a name or an address");
             update = Update { order: update.order, ..config };
         } else {
             update = config;

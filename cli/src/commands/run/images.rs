@@ -31,7 +31,9 @@ impl ImageUpdates {
         let mut updates = BTreeMap::new();
         let mut has_tags = false;
         for job in &loaded.jobs {
-            let follows_local = loaded.compose_jobs.contains(&job.key);
+            // Swarm resolves a tag in its registry, whatever image a node has kept under that tag.
+            let follows_local =
+                loaded.compose_jobs.contains(&job.key) && !loaded.stack_jobs.contains(&job.key);
             let mut update = ImageUpdate { pull, follows_local, ..ImageUpdate::default() };
             let tasks = job.groups.values().flat_map(|group| group.tasks.values());
             let containers = tasks.filter_map(|task| task.container());

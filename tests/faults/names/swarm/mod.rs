@@ -1,6 +1,8 @@
 //! Runs two stacks on a real Swarm of two nodes, moves them to minijob on the same hosts, and compares what their
 //! containers see. Swarm's virtual addresses and its routing mesh need IPVS, so they are not compared.
 
+mod behavior;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::Command;
@@ -44,7 +46,7 @@ const SCRIPTS: [(&str, &str); 9] = [
     ("shop_client", "env | grep ^T_ | sort"),
     ("shop_client", "tr '\\0' '|' </proc/1/cmdline"),
     ("shop_client", "cat /own /etc/site.conf /run/secrets/key /run/secrets/token"),
-    ("shop_client", "stat -Lc '%n %a %u' /own /etc/site.conf /run/secrets/key /run/secrets/token"),
+    ("shop_client", "stat -Lc '%n %a %u %g' /own /etc/site.conf /run/secrets/key /run/secrets/token"),
     ("shop_client", "grep -e /scratch -e /dev/shm /proc/mounts; ls /dev"),
     ("shop_client", "for name in web node_agent db; do probe resolve tasks.$name | wc -w; done"),
     ("shop_db", "wc -l /data/again /data/once"),

@@ -36,8 +36,8 @@ services:
       T_STACK: '{{index .Service.Labels "com.docker.stack.namespace"}}'
       T_DOTENV: ${FROM_DOTENV:-unread}
     networks: [default, back]
-    configs: [own, {source: site, target: /etc/site.conf}]
-    secrets: [{source: key, mode: 0400}, token]
+    configs: [{source: own, mode: 288, gid: "50"}, {source: site, target: /etc/site.conf}]
+    secrets: [{source: key, mode: 0400, uid: "1000"}, {source: token, mode: 256, uid: "70", gid: "71"}]
     container_name: ignored
     depends_on: [once]
     privileged: true

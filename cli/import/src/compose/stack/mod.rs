@@ -4,6 +4,7 @@
 //! converted service. The modules of the other keys know Swarm's defaults.
 
 mod differences;
+mod mesh;
 mod templates;
 
 use std::collections::BTreeSet;
@@ -11,6 +12,8 @@ use std::collections::BTreeSet;
 use jobspec::validate::docker;
 use jobspec::yaml::{PathKind, quote};
 use proto::model::{Container, Program};
+
+pub(super) use differences::of_services as report_risks;
 
 use super::converted::Service;
 use super::project::Project;
@@ -87,7 +90,8 @@ pub(super) fn set_names(stack: &str, service: &str, container: &mut Container) {
     container.aliases = Vec::from_iter(BTreeSet::from([service.to_owned(), full_name]));
 }
 
-/// Applies Swarm's rules for templates and mounts to a converted service, and reports the remaining differences.
+/// Applies Swarm's rules for restarts, templates, mounts and ports to a converted service, and reports the
+/// remaining differences.
 pub(super) fn adapt(project: &mut Project<'_>, node: &Node, service: &mut Service) {
     let context = templates::Context::new(project, node, service);
     let at = |key| node.entry(key).map_or(node.at, |(key, _)| key.at);
@@ -95,6 +99,8 @@ pub(super) fn adapt(project: &mut Project<'_>, node: &Node, service: &mut Servic
         *value = context.translate(project, at("environment"), value);
     }
     if let Program::Container(container) = &mut service.task.program {
+        // Swarm replaces a container that has exited or is unhealthy.
+        container.recreate = true;
         container.hostname =
             container.hostname.take().map(|it| context.translate(project, at("hostname"), &it));
     }
@@ -109,10 +115,12 @@ pub(super) fn adapt(project: &mut Project<'_>, node: &Node, service: &mut Servic
         volume.create = false;
         if local_path.take().is_some() && !volume.is_docker() {
             let path = quote(volume.source.name());
-            let text = format!("as in Swarm, {path} must exist on each node that may run the service");
+            let text =
+                "as in Swarm, the path of a bind mount must exist on each node that may run the service";
             project.needs(mount.at, format!("the path {path}"), text);
         }
     }
+    mesh::convert(project, service);
     differences::of_service(project, node, service);
 }
 

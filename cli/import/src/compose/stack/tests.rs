@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use proto::model::{Backoff, Group, Job, JobType, Network, Order, RestartOn};
+use proto::model::{Backoff, FileOwner, Group, Job, JobType, Network, Order, RestartOn};
 
 use crate::Imported;
 use crate::compose::Options;
@@ -40,7 +40,7 @@ fn services_have_the_defaults_of_swarm() {
     );
     assert!(networks["default"].cluster && networks["default"].name == "Shop_default");
     let container = tasks["web"].container().expect("a container");
-    assert!(container.ephemeral && container.aliases == ["Shop_web", "web"]);
+    assert!(container.ephemeral && container.recreate && container.aliases == ["Shop_web", "web"]);
     assert_eq!(web("deploy: {update_config: {parallelism: 2}}", "").update.auto_revert, Some(false));
     assert_eq!(web("deploy: {mode: global}", "").kind, JobType::System);
     assert_eq!(web("deploy: {mode: replicated-job}", "").kind, JobType::Batch);
@@ -122,15 +122,126 @@ fn mounts_do_not_pin_a_service_to_the_submitting_host() {
 }
 
 #[test]
+fn published_ports_become_tcp_routes() {
+    let group =
+        web("ports: ['8000:80', '8001:80'], deploy: {replicas: 2, update_config: {order: start-first}}", "");
+
+    assert_eq!(Vec::from_iter(group.routes.iter().map(|route| route.tcp)), [Some(8000), Some(8001)]);
+    assert!(group.ports.len() == 1 && group.is_route_only("web-80"), "{:?}", group.ports);
+    assert_eq!(group.update.order, Some(Order::StartFirst));
+}
+
+#[test]
+fn port_that_cannot_be_a_route_stays_published_with_a_warning() {
+    for (keys, lacks_ingress, reason) in [
+        ("ports: ['8000:80']", true, "no ingress node"),
+        ("ports: ['8000:80', '443:443']", false, "80 and 443"),
+        ("ports: ['8000:80', '8000:80/udp']", false, "UDP"),
+        ("ports: ['127.0.0.1:8000:80']", false, "has an address"),
+        ("ports: ['8000-8100:8000-8100']", false, "too many"),
+        ("ports: ['8000:80'], deploy: {mode: global}", false, "closed there during an update"),
+        ("ports: ['8000:80'], deploy: {mode: replicated-job}", false, "does not keep running"),
+    ] {
+        let options = Options { stack: Some("shop".into()), lacks_ingress, ..Options::default() };
+        let converted = convert_with(&format!("services: {{web: {{image: x, {keys}}}}}"), &[], &options);
+        assert!(
+            converted.notes.iter().any(|it| it.is_risk && it.text.contains(reason)),
+            "{keys}: {:?}",
+            converted.notes
+        );
+
+        let group = &converted.jobs.expect(keys)[0].groups["web"];
+        assert!(group.routes.is_empty() && group.ports.values().any(|it| it.number == Some(8000)), "{keys}");
+    }
+
+    let on_host = web("ports: [{target: 80, published: 8000, mode: host}]", "");
+    assert_eq!(on_host.ports["web-80"].number, Some(8000));
+}
+
+#[test]
+fn secrets_have_their_owner_and_mode_in_every_spelling() {
+    let top = "secrets: {own: {file: app.conf}, stored: {external: true}}";
+    let owner = Some(FileOwner { uid: 1000, gid: 0 });
+
+    for mode in ["0400", "256", "0o400", "0x100"] {
+        let settings = format!("uid: '1000', mode: {mode}");
+        let group =
+            web(&format!("secrets: [{{source: own, {settings}}}, {{source: stored, {settings}}}]"), top);
+        let task = &group.tasks["web"];
+
+        assert_eq!((task.files[0].mode, task.files[0].owner), (0o400, owner), "{mode}");
+        assert_eq!((task.secrets[0].mode, task.secrets[0].owner), (Some(0o400), owner), "{mode}");
+    }
+
+    let errors = convert("secrets: [{source: own, uid: www}]", top).jobs.expect_err("a name").to_string();
+    assert!(errors.contains("`uid` is `www`"), "{errors}");
+}
+
+#[test]
+fn large_config_is_refused_with_a_remedy() {
+    let options = Options { stack: Some("shop".into()), ..Options::default() };
+    let text = "services: {web: {image: x, configs: [board]}}\nconfigs: {board: {file: board.json}}";
+
+    for bytes in [200 << 10, 300 << 10] {
+        let converted = convert_with(text, &[("board.json", &"x".repeat(bytes))], &options);
+        let errors = converted.jobs.expect_err("too large").to_string();
+        assert!(errors.contains("list them under `volumes`"), "{errors}");
+    }
+}
+
+#[test]
+fn risks_come_first_and_name_all_services_once() {
+    let top = "  db: {image: y, volumes: ['data:/a'], environment: ['LOG=udp://web:514']}\nvolumes: {data: }";
+    let notes = convert("privileged: true, volumes: ['data:/a']", top).notes;
+
+    let risks = Vec::from_iter(notes.iter().take_while(|note| note.is_risk).map(|note| note.text.as_str()));
+    assert_eq!(risks.len(), 2, "{notes:?}");
+    assert!(risks[0].starts_with("`web`, `db`: a service with local data"), "{risks:?}");
+    assert!(risks[1].starts_with("UDP to a service name is lost"), "{risks:?}");
+}
+
+#[test]
+fn names_of_a_spread_project_do_not_depend_on_the_node() {
+    let is_cluster_network = |spread| {
+        let converted =
+            convert_with("services: {web: {image: x}}", &[], &Options { spread, ..Options::default() });
+        converted.jobs.expect("valid")[0].groups["web"].networks["default"].cluster
+    };
+
+    assert_eq!([false, true].map(is_cluster_network), [false, true]);
+}
+
+#[test]
+fn each_traefik_service_is_registered_with_its_port_and_routers() {
+    let text = "services: {web: {image: x, deploy: {labels: [traefik.enable=true,
+        traefik.http.services.api.loadbalancer.server.port=81, traefik.http.routers.api.service=api@swarm,
+        traefik.http.services.site.loadbalancer.server.port=82, traefik.http.routers.www.service=site]}}}";
+    let options = Options { stack: Some("shop".into()), traefik_consul: true, ..Options::default() };
+    let job = convert_with(text, &[], &options).jobs.expect("valid").remove(0);
+    let group = &job.groups["web"];
+
+    assert_eq!(Vec::from_iter(group.service_names(&job.key, "web")), ["shop-web-web-81", "shop-web-web-82"]);
+    assert_eq!(
+        group.services[0].tags,
+        [
+            "traefik.enable=true",
+            "traefik.http.routers.api.service=api@consulcatalog",
+            "traefik.http.services.api.loadbalancer.server.port="
+        ]
+    );
+    assert!(group.services[1].tags.contains(&"traefik.http.routers.www.service=site".to_owned()));
+}
+
+#[test]
 fn each_difference_has_a_note() {
     for (keys, expected) in [
-        ("ports: ['81:80'], deploy: {replicas: 3}", "its 3 replicas need 3 nodes"),
+        ("ports: ['81:80/udp'], deploy: {replicas: 3}", "its 3 replicas need 3 nodes"),
         ("ports: ['127.0.0.1:81:80']", "only on 127.0.0.1"),
         ("ports: ['443:443']", "runs minijob's ingress"),
         ("volumes: ['/var/run/docker.sock:/s']", "no Swarm services"),
         ("volumes: ['/srv/a:/a']", "does not fail over"),
         ("command: join tasks.web", "a virtual address for each replica"),
-        ("hostname: '{{.Node.Hostname}}'", "only on its own node"),
+        ("hostname: '{{.Task.ID}}'", "only on its own node"),
         ("environment: ['A={{.Node.ID}}']", "no Swarm IDs"),
         ("cap_add: [NET_ADMIN]", "cannot resolve"),
         ("deploy: {labels: [swarm.cronjob.enable=true]}", "`swarm.cronjob.enable`"),

@@ -8,6 +8,7 @@ mod data;
 mod mounts;
 mod node;
 mod pins;
+mod stack;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -59,6 +60,10 @@ async fn place_projects(
 ) -> Result<(), Failure> {
     let nodes = read::nodes(servers, None).await?.view.items;
     for file in checked.iter_mut().filter(|file| file.project.is_some()) {
+        if file.is_stack() {
+            stack::adapt_to_cluster(servers, file).await?;
+        }
+
         let Ok([job]) = file.result.as_deref() else { continue };
         let existing = existing_job(servers, job).await?;
         let existing = existing.as_ref();
