@@ -47,6 +47,9 @@ pub struct SecretWrite {
     pub revision: Revision,
     /// The job versions that deploy the value, by job name.
     pub deployments: BTreeMap<String, JobVersion>,
+    /// The versions of the batch jobs that run again with the value, and for which those deployments wait.
+    #[serde(default)]
+    pub prerequisites: BTreeMap<String, JobVersion>,
     /// The jobs that stay on an older value, each with the reason.
     pub skipped: BTreeMap<String, String>,
 }

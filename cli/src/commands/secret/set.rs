@@ -66,6 +66,7 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
     let results = servers.send(&SetSecrets::from_bytes(namespace, &values, args.no_rollback)).await?;
     let mut out = Out::new(global);
     let (mut deployments, mut skipped) = (BTreeMap::new(), BTreeMap::new());
+    let mut prerequisites = BTreeMap::new();
     for set in &results {
         let key = |name: &String| JobKey::new(&set.namespace, name);
         if out.json {
@@ -79,6 +80,16 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
             out.line(&format!("secret {}: {unchanged}version {}{deploying}", key(&set.name), set.version))?;
         }
         deployments.extend(set.deployments.iter().map(|(job, version)| (key(job), (*version, set.revision))));
+        for (job, version) in &set.prerequisites {
+            let written = WriteResult {
+                changed: set.changed,
+                version: *version,
+                revision: set.revision,
+                ..WriteResult::default()
+            };
+            prerequisites
+                .insert(key(job), Submitted { is_prerequisite: true, ..Submitted::new(key(job), written) });
+        }
         skipped.extend(set.skipped.iter().map(|(job, reason)| (key(job), reason)));
     }
     for (job, reason) in &skipped {
@@ -88,7 +99,8 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
         let written = WriteResult { changed: true, version, revision, ..WriteResult::default() };
         Submitted::new(key, written)
     });
-    let exit = args.follow.follow_all(servers, &submitted.collect::<Vec<_>>(), global).await?;
+    let submitted: Vec<_> = prerequisites.into_values().chain(submitted).collect();
+    let exit = args.follow.follow_all(servers, &submitted, global).await?;
     Ok(if exit == Exit::SUCCESS && !skipped.is_empty() { Exit::FAILED } else { exit })
 }
 

@@ -8,9 +8,12 @@ use base64::engine::general_purpose::STANDARD;
 use proto::api::Capability;
 use proto::api::secrets::{GetSecret, ListSecrets, RemoveSecret, SecretHistory, SetSecret, SetSecrets};
 use proto::error::Error;
+use proto::ids::{JobKey, JobVersion};
+use proto::model::Condition;
 use proto::model::Job;
 use proto::names;
 use proto::view::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite, WriteResult};
+use server_core::state::secrets::reruns_for;
 use server_core::state::secrets::{SealedValue, SecretId, SecretRecord, SecretVersion, service_pins};
 use server_core::state::{JobRecord, Kind, State};
 
@@ -105,8 +108,30 @@ fn describe_write(state: &State, id: SecretId, version: u64, written: &WriteResu
             }
         }
     }
+    let prerequisites = prerequisites(state, &id, &deployments);
     let SecretId { namespace, name } = id;
-    SecretWrite { namespace, name, changed, version, revision, deployments, skipped }
+    SecretWrite { namespace, name, changed, version, revision, deployments, prerequisites, skipped }
+}
+
+/// Returns the batch jobs that a new value of the secret runs again, and that must complete before a deployment.
+fn prerequisites(
+    state: &State,
+    id: &SecretId,
+    deployments: &BTreeMap<String, JobVersion>,
+) -> BTreeMap<String, JobVersion> {
+    let record_of = |name: &String| state.jobs.get(&JobKey::new(&id.namespace, name));
+    let groups =
+        deployments.keys().filter_map(record_of).flat_map(|record| record.current().job.groups.values());
+    let dependencies =
+        groups.flat_map(|group| &group.depends_on).filter(|it| it.condition == Condition::Completed);
+
+    let runs_again = |record: &JobRecord| {
+        let job = &record.current().job;
+        !record.stopped && job.kind.is_batch() && job.groups.values().any(|group| reruns_for(group, &id.name))
+    };
+    let records = dependencies.filter_map(|dependency| record_of(dependency.job.as_ref()?));
+    let rerun = records.filter(|record| runs_again(record));
+    rerun.map(|record| (record.key.name.clone(), record.current().version)).collect()
 }
 
 /// Returns the bytes of a new value. They are empty if neither form is given.

@@ -61,11 +61,7 @@ fn host_that_was_down_during_a_restore_follows_the_restored_data() {
 #[ignore = "two minutes: tests/run --long databases"]
 fn bad_input_is_refused_before_a_member_stops() {
     let stack = Stack::start("postgres-ha");
-    let start_times = || {
-        ["db-0", "db-1", "db-2"]
-            .map(|host| stack.sql_on(host, "select pg_postmaster_start_time()").expect(host))
-    };
-    let before = start_times();
+    let before = start_times(&stack);
 
     stack.refused("secret set --generate db-password", "would replace db-password");
     stack.refused(&format!("{RESTORE_HA} 2020-01-01T00:00:00Z"), "before the oldest backup");
@@ -73,16 +69,6 @@ fn bad_input_is_refused_before_a_member_stops() {
     stack.refused(&format!("{RESTORE_HA} 2020-01-01"), "a time with a zone");
 
     stack.refused("volume import db.1 --replace", "is replicated");
-
-    let password = stack.ok("secret get db-replication");
-    for (secret, correct, reason) in [
-        ("s3-key", "minioadmin", "cannot read the bucket"),
-        ("db-replication", password.trim(), "is not the password of the role replicator"),
-    ] {
-        let output = stack.set_secret(secret, "mistyped");
-        assert!(output.code != 0 && output.stderr.contains(reason), "{output:?}");
-        assert_eq!(stack.set_secret(secret, correct).code, 0);
-    }
 
     stack.edit("pgbackrest.conf", "bucket=backups", "bucket=misspelled");
     stack.refused(&format!("{RESTORE_HA} latest"), "cannot read the bucket");
@@ -93,7 +79,32 @@ fn bad_input_is_refused_before_a_member_stops() {
     stack.edit("patroni.conf", "shared_buffers", "shared_bufers");
     stack.refused("run postgres-ha/db.yml", "shared_bufers");
 
-    assert_eq!(start_times(), before);
+    assert_eq!(start_times(&stack), before);
+}
+
+#[test]
+#[ignore = "three minutes: tests/run --long databases"]
+fn mistyped_secret_reaches_no_member() {
+    let stack = Stack::start("postgres-ha");
+    let password = stack.ok("secret get db-replication");
+
+    for (secret, correct, reason) in [
+        ("s3-key", "minioadmin", "cannot read the bucket"),
+        ("db-replication", password.trim(), "is not the password of the role replicator"),
+    ] {
+        let before = start_times(&stack);
+        let output = stack.set_secret(secret, "mistyped");
+        assert!(output.code != 0 && output.stderr.contains(reason), "{output:?}");
+        // A deployment would have replaced the first replica by now.
+        std::thread::sleep(std::time::Duration::from_secs(15));
+        assert_eq!(start_times(&stack), before);
+
+        assert_eq!(stack.set_secret(secret, correct).code, 0);
+    }
+}
+
+fn start_times(stack: &Stack) -> [String; 3] {
+    ["db-0", "db-1", "db-2"].map(|host| stack.sql_on(host, "select pg_postmaster_start_time()").expect(host))
 }
 
 #[test]

@@ -33,23 +33,20 @@ fn single_server_becomes_replicated_and_loads_a_dump() {
 
 #[test]
 #[ignore = "three minutes: tests/run --long databases"]
-fn passwords_change_with_one_switchover() {
-    let stack = Stack::prepare("postgres-ha", &MEMBER_HOSTS);
-    stack.ok("run postgres-ha/db.yml");
-    stack.start_writers();
-    let since = now();
+fn each_password_changes_with_one_switchover() {
+    let stack = Stack::start("postgres-ha");
 
-    // The writers log in as `postgres`, so they get their new password from the same command.
-    stack.sql("alter role replicator password 'second'; alter role postgres password 'second'");
-    std::fs::write(stack.cluster.net.dir().join("new"), "second").expect("writable");
-    stack.ok("stop --wait writer");
-    stack.ok("secret set --detach db-password=@new db-replication=@new db-api=@new");
-    stack.ok("start writer");
-    stack.wait_for_write(OBSERVER);
-    let resumed = now();
+    for (role, secret) in [("replicator", "db-replication"), ("postgres", "db-password")] {
+        let since = now();
+        stack.sql(&format!("alter role {role} password 'second'"));
+        let output = stack.set_secret(secret, "second");
+        assert_eq!(output.code, 0, "{output:?}");
+        stack.wait_until_replicated();
 
-    stack.cluster.wait_output(&["status", "db"], &["successful"]);
-    let pauses = stack.interruptions(OBSERVER, resumed);
-    eprintln!("interruptions in seconds: {pauses:.1?}, {} s", resumed - since);
-    assert!(pauses.len() <= 1 && pauses.iter().sum::<f64>() < 10.0, "the primary has not handed over");
+        // The writers log in as `postgres`, so they also pause for their own deployment.
+        let pauses = stack.interruptions(OBSERVER, since);
+        eprintln!("interruptions for {role} in seconds: {pauses:.1?}");
+        assert!(pauses.iter().all(|seconds| *seconds < 10.0), "the primary has not handed over");
+    }
+    stack.assert_nothing_lost();
 }

@@ -165,6 +165,12 @@ pub fn pins(group: &Group) -> BTreeMap<&str, u64> {
     pins.map(|(name, pin)| (name.as_str(), *pin)).collect()
 }
 
+/// Returns whether a new value of a secret runs a batch group again.
+#[must_use]
+pub fn reruns_for(group: &Group, secret: &str) -> bool {
+    group.rerun && pins(group).contains_key(secret)
+}
+
 /// Returns the versions that the services of a job pin, by name.
 #[must_use]
 pub fn service_pins(job: &Job) -> BTreeMap<&str, u64> {

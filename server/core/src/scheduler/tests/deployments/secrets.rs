@@ -4,6 +4,7 @@ use proto::model::SecretRef;
 
 use super::*;
 use crate::alerts::conditions::{SubjectStatus, evaluate_cluster};
+use crate::scheduler::tests::report_exit;
 use crate::state::secrets::{DataKey, SealedValue, SecretId};
 use crate::testing::batch;
 
@@ -222,4 +223,32 @@ fn deployment_that_a_user_starts_uses_all_current_values() {
         cluster.run(30);
         assert_eq!(values(&cluster.world, "web"), [2, if restarts { 1 } else { 2 }]);
     }
+}
+
+#[test]
+fn rerun_group_completes_only_with_the_current_value() {
+    let mut world = World::new(1);
+    set(&mut world, 1, false);
+    let secret = SecretRef { name: "db".into(), env: Some("A".into()), file: None, mode: None, owner: None };
+    world.put(with(batch("web", 1), |group| {
+        (group.rerun, group.reschedule.attempts) = (true, Some(0));
+        group.tasks.values_mut().for_each(|task| task.secrets.push(secret.clone()));
+    }));
+    // Returns whether an allocation was running.
+    let end_run = |world: &mut World, code| {
+        world.settle_healthy();
+        let running = world.live("web").pop();
+        running.inspect(|id| report_exit(world, *id, ExitReason::Exit(code))).is_some()
+    };
+
+    world.settle_healthy();
+    set(&mut world, 2, false);
+    assert_eq!([0, 0, 0].map(|code| end_run(&mut world, code)), [true, true, false], "set during a run");
+
+    assert!(!set(&mut world, 2, false), "the same value does not repeat a success");
+    set(&mut world, 3, false);
+    assert_eq!([1, 0].map(|code| end_run(&mut world, code)), [true, false]);
+
+    assert!(set(&mut world, 3, false), "the same value repeats a failure");
+    assert!(end_run(&mut world, 0));
 }

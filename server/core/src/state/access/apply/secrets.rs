@@ -58,9 +58,7 @@ impl State {
                 // Batch allocations and those whose value was destroyed get the new value for their next start.
                 let live = record.live.iter().filter(|_| is_new).filter_map(|id| self.allocs.get(*id));
                 live.for_each(|alloc| changes.nodes.alloc(alloc.node, alloc.id));
-                if is_new {
-                    self.rerun_for_secret(&record, &id.name, changes);
-                }
+                changed |= self.rerun_for_secret(&record, &id.name, is_new, changes);
                 users.insert(record.key.clone(), record);
             }
         }

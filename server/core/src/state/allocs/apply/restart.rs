@@ -7,7 +7,7 @@ use super::plans::subject_of;
 use crate::state::apply::ApplyResult;
 use crate::state::history::events::EventDraft;
 use crate::state::jobs::apply::versions::{job_has_runs, job_stopped};
-use crate::state::secrets::pins;
+use crate::state::secrets::{pins, reruns_for};
 use crate::state::table::retain;
 use crate::state::{Alloc, Changes, GroupState, JobRecord, Rejection, Restarting, State, steps};
 
@@ -105,28 +105,36 @@ impl State {
 
     /// Runs the ended `rerun` groups of a job again if they use a secret that has a new value. A service that depends on
     /// such a group then gets the value only after the group has succeeded with it.
+    ///
+    /// If the value is not new, only the failed groups run again. Returns whether any group does.
     pub(in crate::state) fn rerun_for_secret(
         &mut self,
         record: &JobRecord,
         secret: &str,
+        is_new: bool,
         changes: &mut Changes,
-    ) {
-        if record.stopped {
-            return;
-        }
-
+    ) -> bool {
+        let mut has_reopened = false;
         for (name, spec) in &record.current().job.groups {
-            let uses_secret = pins(spec).contains_key(secret);
-            if spec.rerun && uses_secret && self.reopen_group(&record.key, name, true, changes) {
-                self.record(
-                    changes,
-                    restart_event(&record.key, name, &format!("secret {secret} has changed")),
-                );
+            if !record.stopped
+                && reruns_for(spec, secret)
+                && self.reopen_group(&record.key, name, is_new, changes)
+            {
+                self.record(changes, restart_event(&record.key, name, &format!("secret {secret} was set")));
+                has_reopened = true;
             }
         }
+        has_reopened
     }
 
-    /// Reopens the slots that have failed for good, and with `reopens_done` the completed ones. Returns whether there
+    /// Returns whether an allocation of a `rerun` group may have started before one of its secrets got its current value.
+    pub(super) fn has_missed_secret(&self, alloc: &Alloc) -> bool {
+        let Some(spec) = self.spec_of(alloc).filter(|spec| spec.rerun) else { return false };
+        let set_at = |name| Some(self.secrets.get(&alloc.job.namespace, name)?.versions.last()?.at);
+        pins(spec).into_keys().filter_map(set_at).any(|at| at > alloc.created_at)
+    }
+
+    /// Reopens the slots that have failed permanently, and with `reopens_done` the completed ones. Returns whether there
     /// were any.
     fn reopen_group(&mut self, key: &JobKey, name: &str, reopens_done: bool, changes: &mut Changes) -> bool {
         let has_ended = |group: &GroupState| {

@@ -42,9 +42,9 @@ impl State {
     }
 
     /// Records a terminal allocation's outcome in its slot. It is ignored if the job is stopped, if it was
-    /// lost, or if the slot now receives another specification.
+    /// lost, if it must run again with a newer secret, or if the slot now receives another specification.
     pub(super) fn end_slot(&mut self, alloc: &Alloc) {
-        if self.record_restart(alloc) {
+        if self.record_restart(alloc) || self.has_missed_secret(alloc) {
             return;
         }
         let now = self.now;
