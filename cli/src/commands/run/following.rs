@@ -43,6 +43,9 @@ impl FollowArgs {
     ) -> Result<Exit, Failure> {
         let mut progress = Progress::new(global);
         progress.text(summary);
+        for warning in &submission.written.warnings {
+            progress.text(&format!("{}: warning: {warning}", submission.key));
+        }
         if let Some(placement) = &submission.written.placement {
             job_placement_lines(&submission.key, placement).iter().for_each(|line| progress.line(line));
         }

@@ -108,6 +108,7 @@ async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
     let (state, now) = (cluster.snapshot(), cluster.now());
     let job = run_blocking(caller, move || Ok(check_canaries(&state, &job, now).map(|()| job)?)).await?;
     super::role_checks::try_new(call, &job).await?;
+    warnings.extend(cluster.snapshot().removed_role_checks(&job));
     let key = job.key.clone();
     let found = super::volumes::find_existing(call, &job).await?;
     warnings.extend(DataSearch::new(&cluster.snapshot(), &job).warnings());

@@ -84,11 +84,15 @@ impl Handler for RevertJob {
             let message = format!("job `{}` is at version {current}, not {expected}", key.name);
             return Err(Error::conflict(message).hint("review the current version first"));
         }
+        let mut warnings = Vec::new();
         if let Some(target) = self.version.map_or_else(|| record.revert_target(), |to| record.version(to)) {
             check_priority(call.caller, &target.job)?;
             super::role_checks::try_new(call, &target.job).await?;
+            warnings = state.removed_role_checks(&target.job);
         }
-        change(call, key, |key| Kind::RevertJob { key, to: self.version }).await
+
+        let result = change(call, key, |key| Kind::RevertJob { key, to: self.version }).await?;
+        Ok(WriteResult { warnings, ..result })
     }
 }
 
@@ -181,6 +185,7 @@ impl Handler for PlanJob {
             outcome.preempted.retain(|key, _| reader.can_see(key));
             warnings.extend(views::service_collisions(&state, &job, |key| reader.can_see(key)));
             warnings.extend(server_core::scheduler::DataSearch::new(&state, &job).warnings());
+            warnings.extend(state.removed_role_checks(&job));
             let mut plan = Plan { image_notes, warnings, ..views::plan(&state, &job, &outcome) };
             plan.preempted.extend((hidden > 0).then(|| ("other jobs".to_owned(), hidden)));
             Ok(plan)

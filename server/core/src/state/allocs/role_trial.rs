@@ -51,6 +51,23 @@ impl State {
         trials
     }
 
+    /// Returns a warning for each group from which `job` removes the check.
+    #[must_use]
+    pub fn removed_role_checks(&self, job: &Job) -> Vec<String> {
+        let Some(record) = self.jobs.get(&job.key) else { return Vec::new() };
+        let had_check = |group: &str| record.spec(group).is_some_and(|spec| spec.primary.is_some());
+
+        let groups = job.groups.iter().filter(|(group, spec)| spec.primary.is_none() && had_check(group));
+        let names = groups.map(|(group, _)| group_name(&job.key.name, group));
+        names
+            .map(|name| {
+                format!(
+                    "this version has no `primary` check, so the name of {name} leads to its replicas too"
+                )
+            })
+            .collect()
+    }
+
     /// Refuses a check that would lead clients to a replica, or to no copy. `results` are in the order of the copies.
     #[must_use]
     pub fn reject_role_check(&self, trial: &RoleTrial<'_>, results: &[TrialResult]) -> Option<Rejection> {
@@ -66,8 +83,6 @@ impl State {
         let has_no_result = results.iter().any(|(_, result)| matches!(result, TrialResult::Unknown(_)));
 
         let problem = match passing[..] {
-            // Clients have no primary to lose, and the new version may be the fix.
-            [] if current.primary.is_some() && primary.is_none() => return None,
             [] => "no running copy passes it",
             [_, _, ..] => "several copies pass it",
             [only] if primary.is_some_and(|primary| primary != only) => {
@@ -96,7 +111,7 @@ impl State {
             check.probe,
             details.join("; ")
         );
-        let hint = "correct the check; if it needs a new port, file or image, deploy that first";
+        let hint = "correct the check, or first deploy the port or file that it needs; a stopped job accepts any check";
         Some(Rejection::refused(message).hint(hint))
     }
 }

@@ -78,8 +78,8 @@ fn unhealthy_primary_does_not_block_its_fix() {
 
 #[test]
 fn version_without_a_primary_fails() {
-    let mut cluster = Cluster::new(3, database("old"));
-    cluster.put(checked_by("wrong", database("new")));
+    let mut cluster = Cluster::new(3, checked_by("is-primary", web("old", 3)));
+    cluster.put(checked_by("wrong", web("new", 3)));
     cluster.run(150);
     assert_eq!(cluster.status(2), DeploymentStatus::RolledBack);
     assert!(
@@ -135,12 +135,16 @@ fn added_or_corrected_check_replaces_no_copy() {
 
     cluster.put(checked_by("wrong", database("old")));
     cluster.run(5);
-    assert_eq!(cluster.refusal_of(&database("new"), false, false), "", "there is no primary to lose");
+    assert!(
+        cluster.refusal_of(&database("old"), false, false).contains("no running copy"),
+        "also in an election"
+    );
 
     cluster.put(database("old"));
     cluster.run(5);
     assert!(cluster.world.state.primary_of(cluster.record(), "web").is_some());
     assert_eq!(cluster.ids(), copies);
+    assert_eq!(cluster.world.state.removed_role_checks(&volume(web("old", 3))).len(), 1);
 }
 
 #[test]
