@@ -188,7 +188,10 @@ impl Supervisor {
     /// that another program has must not keep the ingress from starting.
     async fn available_ports(&mut self) -> BTreeSet<u16> {
         let Some(addresses) = self.settings.ingress else { return BTreeSet::new() };
-        let config = self.inputs.catalog.watch().borrow().ingress().cloned().unwrap_or_default();
+        let Some(config) = self.inputs.catalog.watch().borrow().ingress().cloned() else {
+            // The ingress was disabled, and needs no successor.
+            return self.settings.tcp_ports.clone();
+        };
         let mut ports: BTreeSet<u16> = config.routes.iter().filter_map(|entry| entry.route.tcp).collect();
 
         let mut blocked = BTreeMap::new();

@@ -15,6 +15,7 @@ pub struct IngressStatus {
     /// The contact of the ACME account. Empty for a token with a scope.
     pub email: String,
     pub trusted_proxies: Vec<String>,
+    #[serde(default)]
     pub proxy_protocol: Vec<String>,
     pub access_log: bool,
 }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use pki::tls::site::BackendTls;
 use pki::tls::{Credentials, ExpectedServer, Trust};
 use proto::catalog::GroupKey;
-use proto::ids::AllocId;
+use proto::ids::{AllocId, random_u64};
 use proto::model::Route;
 use proto::time::boottime;
 use proto::units::show_duration;
@@ -146,7 +146,11 @@ impl Backends {
         let mut max_idle = if is_repeatable { IDLE_TIMEOUT } else { SAFE_IDLE_TIME };
 
         loop {
-            let turn = route.target.as_ref().map_or(0, |target| self.proxy.peers().next_turn(target));
+            let turn = match &route.target {
+                Some(target) if preferred.is_empty() => self.proxy.peers().next_turn(target),
+                // Only new clients take turns. If all requests did, every new client could get the same copy.
+                _ => random_u64() as usize,
+            };
             let ejected = Some(route.health().ejected(boottime()));
             let order = Order { turn, ejected, preferred: preferred.to_vec() };
             let reused = self.take_idle(route, version, &order, max_idle);

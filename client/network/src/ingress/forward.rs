@@ -52,10 +52,12 @@ impl Ingress {
         }
 
         let preferred = if route.spec.sticky { sticky::copies(&head.headers) } else { Vec::new() };
-        let encodings =
-            if route.spec.compress { head.headers.get(header::ACCEPT_ENCODING).cloned() } else { None };
+        // An HTTP/1.0 client could not tell a truncated body of unknown length from a complete one.
+        let may_compress = route.spec.compress && head.version != Version::HTTP_10;
+        let encodings = if may_compress { head.headers.get(header::ACCEPT_ENCODING).cloned() } else { None };
         let mut request =
             headers::forwarded(head, body, origin, &route.spec, protocol).ok_or(StatusCode::BAD_REQUEST)?;
+        route.reserved_headers.apply(request.headers_mut());
         approval.apply(request.headers_mut());
         route.request_headers.apply(request.headers_mut());
 
@@ -134,9 +136,15 @@ fn backend_protocol(route: &ActiveRoute, head: &Parts) -> Result<Protocol, Statu
 
 fn visitor(head: &Parts, body: &Upload, origin: &Origin, protocol: Protocol) -> Visitor {
     let is_long_upload = body.size_hint().exact().is_none_or(|bytes| bytes > BUFFER_BYTES as u64);
+    // Any visitor can send gRPC to a copy that speaks only HTTP/1.1. That must not count against its working pages.
+    let method = match protocol {
+        Protocol::Http2 => Method::from_bytes(b"gRPC").unwrap_or_default(),
+        Protocol::Http1 | Protocol::WebSocket => head.method.clone(),
+    };
+
     Visitor {
         client: visitor_key(origin.client),
-        method: head.method.clone(),
+        method,
         url: head.uri.path_and_query().cloned(),
         is_page: head.method == Method::GET && protocol == Protocol::Http1 && head.uri.query().is_none(),
         is_stream: body.may_pause || is_long_upload,

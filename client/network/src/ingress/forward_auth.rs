@@ -32,7 +32,7 @@ pub(super) enum Decision {
 
 impl Ingress {
     /// # Errors
-    /// If the service does not answer within the route's timeout. The route keeps that problem until the next answer.
+    /// If the service does not answer within the route's timeout.
     pub(super) async fn ask_for_approval(
         &self,
         route: &ActiveRoute,
@@ -42,11 +42,7 @@ impl Ingress {
     ) -> io::Result<Decision> {
         let limit = route.spec.timeout.unwrap_or(Route::DEFAULT_TIMEOUT);
         let decision = within(limit, self.ask(route, auth, head, origin)).await;
-
-        let decision =
-            decision.map_err(|error| io::Error::other(format!("cannot ask {}: {error}", auth.url)));
-        route.set_problem(decision.as_ref().err());
-        decision
+        decision.map_err(|error| io::Error::other(format!("cannot ask {}: {error}", auth.url)))
     }
 
     async fn ask(
@@ -60,7 +56,12 @@ impl Ingress {
         let request = headers::for_approval(head, origin, endpoint).ok_or(io::ErrorKind::InvalidInput)?;
         let caller = &route.target.as_ref().ok_or(io::ErrorKind::InvalidInput)?.group;
 
-        let upstream = self.proxy.connect(&caller.job, self.address_of(endpoint, caller)?).await?;
+        // Only this step is reported as a problem, because a visitor could make the later ones fail.
+        let upstream =
+            async { self.proxy.connect(&caller.job, self.address_of(endpoint, caller)?).await }.await;
+        route.set_auth_error(upstream.as_ref().err());
+        let upstream = upstream?;
+
         let mut sender = Sender::open(UpstreamStream::new(upstream), Version::HTTP_11).await?;
         let answer = sender.send(request).await.map_err(|failure| io::Error::other(failure.into_error()))?;
 

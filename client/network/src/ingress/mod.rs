@@ -215,7 +215,7 @@ impl Ingress {
                 tokio::spawn(self.clone().examine(route, alloc));
             }
 
-            self.tables.set_problem("forward_auth", routes.first_problem());
+            self.tables.set_problem("forward_auth", routes.auth_problem());
             self.tables.set_problem("access log", self.access_log.problem());
             let message =
                 "the limit on ingress connections is reached; the client with the most loses its oldest";

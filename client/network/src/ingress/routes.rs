@@ -1,7 +1,8 @@
 //! The routes of one configuration, with their parsed secrets and their counters.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use client_core::ingress::health::RouteHealth;
 use client_core::ingress::matching::Table;
@@ -15,8 +16,12 @@ use proto::ingress::{Config, RouteEntry, Traffic, TrafficByRoute, TrafficReport}
 use proto::model::{RedirectRule, Route, RouteTls};
 use proto::time::boottime;
 use regex::bytes::Regex;
+use tokio::time::Instant;
 
 use super::headers::HeaderChanges;
+
+/// How long a failure is reported if no further request shows whether it has ended.
+const PROBLEM_TIME: Duration = Duration::from_secs(300);
 
 pub(super) struct Routes {
     pub(super) config: Arc<Config>,
@@ -40,12 +45,14 @@ pub(super) struct RouteState {
     pub(super) job: Owner,
     /// `None` without `basic_auth`.
     pub(super) users: Option<Arc<Users>>,
+    /// Removes the headers in the `forward_auth` of any route of the job, because the application trusts them on all paths.
+    pub(super) reserved_headers: HeaderChanges,
     pub(super) request_headers: HeaderChanges,
     pub(super) response_headers: HeaderChanges,
     /// The compiled patterns of `spec.redirect_rules`.
     redirects: Vec<(Regex, RedirectRule)>,
-    /// Why the last request has failed, if the cause was neither its client nor a copy.
-    problem: Mutex<Option<String>>,
+    /// When and why the last connection to the service in `forward_auth` has failed.
+    auth_error: Mutex<Option<(Instant, String)>>,
     /// The checks that run or are next, by client.
     pub(super) password_checks: Pool,
     /// The responses that have not been reported. The same route of the next configuration shares them.
@@ -57,11 +64,19 @@ pub(super) struct RouteState {
 impl Routes {
     /// A route whose list of users is unusable accepts nobody, and adds a message to `problems`.
     pub(super) fn new(config: Arc<Config>, before: &Self, problems: &mut Vec<String>) -> Self {
+        let mut reserved = BTreeMap::<_, BTreeSet<&String>>::new();
+        for entry in &config.routes {
+            reserved
+                .entry(entry.job())
+                .or_default()
+                .extend(entry.route.forward_auth.iter().flat_map(|auth| &auth.headers));
+        }
+
         let mut by_name = BTreeMap::new();
         for entry in &config.routes {
             let name = entry.route.name();
             let users = entry.users_label().map(|label| parse_users(value(&config, &label), &name, problems));
-            let state = RouteState::new(entry, users, before.get(&name));
+            let state = RouteState::new(entry, users, reserved.get(&entry.job()), before.get(&name));
             by_name.insert(name, ActiveRoute(Arc::new(state)));
         }
 
@@ -76,8 +91,12 @@ impl Routes {
         self.by_name.get(name)
     }
 
-    pub(super) fn first_problem(&self) -> Option<String> {
-        self.iter().find_map(|route| route.problem.lock().clone())
+    /// Describes a route that has recently failed to connect to its service in `forward_auth`.
+    pub(super) fn auth_problem(&self) -> Option<String> {
+        self.by_name.iter().find_map(|(name, route)| {
+            let (_, error) = route.auth_error.lock().clone().filter(|(at, _)| at.elapsed() < PROBLEM_TIME)?;
+            Some(format!("route {name} fails requests, because it cannot reach its `forward_auth`: {error}"))
+        })
     }
 
     /// Passes the current copies of each route to its health.
@@ -166,7 +185,12 @@ fn parse_users(list: &[u8], route: &str, problems: &mut Vec<String>) -> Arc<User
 
 impl RouteState {
     /// `before` is the route of the same name in the previous configuration.
-    fn new(entry: &RouteEntry, users: Option<Arc<Users>>, before: Option<&ActiveRoute>) -> Self {
+    fn new(
+        entry: &RouteEntry,
+        users: Option<Arc<Users>>,
+        reserved_headers: Option<&BTreeSet<&String>>,
+        before: Option<&ActiveRoute>,
+    ) -> Self {
         let group = entry.group.clone().map(|(job, group)| GroupKey { job, group });
         let job = match entry.job() {
             Some(job) => Owner::Job(job.clone()),
@@ -178,6 +202,7 @@ impl RouteState {
         };
 
         let spec = &entry.route;
+        let removals = reserved_headers.into_iter().flatten().map(|name| (name.to_string(), String::new()));
         // The leader has compiled the same patterns.
         let compile = |rule: &RedirectRule| Some((rule.pattern().ok()?, rule.clone()));
 
@@ -189,10 +214,11 @@ impl RouteState {
             owner: Owner::Route(entry.route.name()),
             job,
             users,
+            reserved_headers: HeaderChanges::of(&removals.collect()),
             request_headers: HeaderChanges::of(&spec.request_headers),
             response_headers: HeaderChanges::of(&spec.response_headers),
             redirects: spec.redirect_rules.iter().filter_map(compile).collect(),
-            problem: Mutex::default(),
+            auth_error: Mutex::default(),
             password_checks: Pool::new("password checks", super::MAX_PASSWORD_CHECKS),
             traffic: before.map(|route| route.traffic.clone()).unwrap_or_default(),
             health,
@@ -207,9 +233,8 @@ impl RouteState {
         })
     }
 
-    pub(super) fn set_problem(&self, error: Option<&std::io::Error>) {
-        *self.problem.lock() =
-            error.map(|error| format!("route {} fails requests: {error}", self.spec.name()));
+    pub(super) fn set_auth_error(&self, error: Option<&std::io::Error>) {
+        *self.auth_error.lock() = error.map(|error| (Instant::now(), error.to_string()));
     }
 
     pub(super) fn health(&self) -> MutexGuard<'_, RouteHealth> {

@@ -149,8 +149,7 @@ impl Shared {
             body.labels.get_or_insert_default().insert(label::REQUEST.to_owned(), request.clone());
             if let Some(found) = found {
                 // Even with `recreate`, a container that an operator has started again is adopted.
-                let may_reuse = !container.settings.recreate || is_running(&found.inspected);
-                if may_reuse
+                if (!container.settings.recreate || is_running(&found.inspected))
                     && label::has_request(&found.inspected, &request)
                     && name_of(&found.inspected) == name
                     && let Some(inspected) = self.restart(client, spec, container, &found, token).await?

@@ -7,8 +7,19 @@ use proto::model::{ForwardAuth, RedirectRule};
 use super::*;
 
 fn request(first_line: &str, headers: &str) -> String {
-    // An HTTP/1.0 client gets a body of unknown length without chunks.
-    format!("{first_line} HTTP/1.0\r\nHost: shop.example\r\n{headers}\r\n")
+    format!("{first_line} HTTP/1.1\r\nHost: shop.example\r\nConnection: close\r\n{headers}\r\n")
+}
+
+/// Returns the data of the chunks that have arrived.
+fn without_chunks(mut bytes: &[u8]) -> Vec<u8> {
+    let mut data = Vec::new();
+    while let Some(end) = bytes.iter().position(|byte| *byte == b'\r') {
+        let size = usize::from_str_radix(str::from_utf8(&bytes[..end]).unwrap(), 16).unwrap();
+        let (chunk, rest) = bytes[end + 2..].split_at(size);
+        data.extend(chunk);
+        bytes = &rest[2..];
+    }
+    data
 }
 
 fn chunked(body: &str) -> String {
@@ -79,11 +90,14 @@ async fn only_text_is_compressed_and_only_for_a_client_that_accepts_it() {
         assert_eq!(marks, [is_compressed; 2], "{header}");
         let mut received = String::new();
         if is_compressed {
-            flate2::read::GzDecoder::new(&body[..]).read_to_string(&mut received).unwrap();
+            flate2::read::GzDecoder::new(&without_chunks(&body)[..]).read_to_string(&mut received).unwrap();
         } else {
             received = String::from_utf8(body).unwrap();
         }
         assert_eq!(received, text);
+
+        let (_, header, _) = fixture.exchange(&request.replace("HTTP/1.1", "HTTP/1.0"), &response).await;
+        assert!(!header.contains("gzip"), "{header}");
     }
 }
 
@@ -102,7 +116,7 @@ async fn compressed_stream_is_not_held_back_and_ends_if_its_client_stalls() {
     let mut bytes = Vec::new();
     timeout(SECOND, client.read_buf(&mut bytes)).await.unwrap().unwrap();
     let mut first = [0; 5];
-    flate2::read::GzDecoder::new(&bytes[..]).read_exact(&mut first).unwrap();
+    flate2::read::GzDecoder::new(&without_chunks(&bytes)[..]).read_exact(&mut first).unwrap();
     assert_eq!(&first, b"first");
     drop(client);
 
@@ -195,6 +209,6 @@ async fn request_fails_closed_and_is_reported_if_its_approval_is_unavailable() {
     let _backend = fixture.backend().await;
 
     assert_status(&read_header(&mut fixture.client(GET).await).await, 502);
-    let problem = fixture.ingress.routes.load().first_problem().unwrap();
+    let problem = fixture.ingress.routes.load().auth_problem().unwrap();
     assert!(problem.contains("no service has the name misspelled"), "{problem}");
 }

@@ -108,7 +108,7 @@ fn check_redirect_rule(report: &mut Report, at: Path<'_>, rule: &RedirectRule, p
             };
             // An unknown group would silently be replaced with nothing.
             if let Some(group) = group_references(&rule.to).into_iter().find(|group| !exists(group)) {
-                let hint = "before a letter, write a group as `$${1}`";
+                let hint = "before a letter, write a group as `${1}`";
                 report.add(at.key("to"), format!("the pattern has no group {}", quote(&group))).hint(hint);
             }
         }

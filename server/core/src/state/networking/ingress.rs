@@ -41,6 +41,7 @@ pub struct IngressSettings {
     pub nodes: BTreeSet<NodeId>,
     pub acme: AcmeSettings,
     pub trusted_proxies: Vec<IpNet>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub proxy_protocol: Vec<IpNet>,
     pub access_log: bool,
     pub ui_host: Option<String>,

@@ -5,9 +5,9 @@ use std::fmt;
 
 use imbl::OrdMap;
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{Port, Protocol};
+use proto::model::{Job, Port, Protocol};
 
-use crate::state::{Alloc, State};
+use crate::state::{Alloc, Changes, State};
 
 /// The static ports that allocations reserve, and the dynamic ports that the agent has reported.
 ///
@@ -76,6 +76,13 @@ impl State {
         let tcp_ports = jobs.flat_map(|record| record.current().job.routes()).filter_map(|route| route.tcp);
         let tcp_addresses = tcp_ports.map(|number| SocketAddr::new(http.ip(), number));
         addresses.iter().copied().chain(tcp_addresses).any(|address| port_at(address).conflicts_with(&port))
+    }
+
+    /// Wakes the jobs that wait for a port of an ingress node, because `job` may have given up its TCP routes.
+    pub(in crate::state) fn free_ingress_ports(&self, job: &Job, changes: &mut Changes) {
+        if job.routes().any(|route| route.tcp.is_some()) {
+            changes.freed_nodes.extend(&self.ingress.settings.nodes);
+        }
     }
 
     /// Returns why an ingress node cannot open a port for a new route of `job`.

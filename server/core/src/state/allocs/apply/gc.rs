@@ -37,6 +37,7 @@ impl State {
             return;
         }
         self.job_indexes.dependents.replace(Some(&record.current().job), None);
+        self.free_ingress_ports(&record.current().job, changes);
         let lost: BTreeSet<String> =
             self.live_allocs(record).map(|alloc| self.node_name(alloc.node)).collect();
         let all: Vec<AllocId> = record.terminal.iter().chain(&record.live).copied().collect();

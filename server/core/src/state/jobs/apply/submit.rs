@@ -220,6 +220,7 @@ impl State {
         // The new version may allow more runs at once.
         self.admit_runs(&key, changes);
         changes.freed_nodes.extend(before.node);
+        self.free_ingress_ports(&previous.job, changes);
         let kind = if was_stopped { EventKind::JobSubmitted } else { EventKind::JobUpdated };
         let event = EventDraft::info(kind, Subject::job(&key), format!("job `{key}` was {text}"));
         self.record(changes, event.reason(reason));
