@@ -61,6 +61,22 @@ impl Cluster {
         User { netns, servers, environment: self.environment() }
     }
 
+    /// Runs a script in the cluster's directory as [`Self::user`], with the binary from [`Self::bin_dir`].
+    #[track_caller]
+    pub fn shell(&self, script: &str) {
+        let path = format!("{}:/usr/bin", self.bin_dir().display());
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-ec", script])
+            .env("PATH", path)
+            .env("MINIJOB_ADDR", self.addresses())
+            .envs(self.environment());
+
+        let output = self.net.admin_netns().enter(&shell).current_dir(self.net.dir()).output();
+        let output = CommandOutput::from(output.expect("it runs"));
+        assert_eq!(output.code, 0, "{output:?}");
+    }
+
     /// Returns a user in the admin namespace who knows only one host's server. That server stays reachable
     /// even when it is partitioned from the other hosts.
     pub fn user_via(&self, number: usize) -> User {

@@ -70,6 +70,19 @@ const RECIPES: &[Recipe] = &[
         files: files!("redis-ha": "redis.yml", "member.sh"),
         next_steps: &["minijob secret set --generate redis-password", "minijob run redis-ha/redis.yml"],
     },
+    Recipe {
+        name: "wildcard-tls",
+        summary: "A wildcard certificate for routes, which lego renews through your DNS provider",
+        files: files!("wildcard-tls": "renew.yml"),
+        next_steps: &[
+            "# Set your domain, DNS provider and servers in wildcard-tls/renew.yml, and install lego on the nodes.",
+            "minijob token create wildcard-tls --role deployer --scope default | minijob secret set minijob-token",
+            "minijob secret set minijob-ca=@ca.pem",
+            "minijob secret set dns-token",
+            "minijob run wildcard-tls/renew.yml",
+            "minijob trigger wildcard-tls --wait",
+        ],
+    },
 ];
 
 #[derive(Debug, clap::Args)]

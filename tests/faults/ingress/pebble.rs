@@ -35,6 +35,22 @@ impl Pebble {
 
     /// Starts only the CA, for the first `hosts` addresses of the cluster's network.
     pub fn start_for(cluster: &Cluster, hosts: usize, lifetime: Duration) -> Self {
+        let name_server = format!(
+            "dnsmasq --conf-file=/dev/null --pid-file= --no-resolv --no-hosts --user=root --port=5353 --local=/#/ \
+             --hostsdir={}",
+            cluster.file("records")
+        );
+        Self::start_with(cluster, hosts, lifetime, &name_server)
+    }
+
+    /// Starts the CA with its own name server on port 5353, whose TXT records are set through port 8055.
+    pub fn start_for_dns_challenges(cluster: &Cluster) -> Self {
+        let name_server =
+            "pebble-challtestsrv -dns01 :5353 -http01 '' -https01 '' -tlsalpn01 '' >dns.log 2>&1 &";
+        Self::start_with(cluster, 1, Duration::from_secs(90 * 86_400), name_server)
+    }
+
+    fn start_with(cluster: &Cluster, hosts: usize, lifetime: Duration, name_server: &str) -> Self {
         let (dir, own) = (cluster.file(""), address(0));
         cluster.create_certificate("pebble", &format!("IP:{own}"));
         let config = json!({"pebble": {
@@ -51,8 +67,7 @@ impl Pebble {
             "cd {dir}
              mkdir records
              haproxy -D -n 100 -f haproxy.cfg
-             dnsmasq --conf-file=/dev/null --pid-file= --no-resolv --no-hosts --user=root --port=5353 --local=/#/ \
-               --hostsdir={dir}records
+             {name_server}
              PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 PEBBLE_WFE_NONCEREJECT=1 \
                pebble -config pebble.json -dnsserver 127.0.0.1:5353 >pebble.log 2>&1 &
              curl -fsS --noproxy '*' --retry 60 --retry-delay 1 --retry-all-errors --cacert pebble.crt -o site.crt \

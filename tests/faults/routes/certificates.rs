@@ -71,3 +71,42 @@ fn expired_certificate_replaces_no_valid_one() {
 
     assert_eq!(cluster.wait_page(0, &["https://shop.example.com/"]), "0");
 }
+
+#[test]
+fn recipe_orders_and_renews_a_wildcard_certificate() {
+    let cluster = Cluster::start_for_names(1);
+    cluster.run_ok(&["ingress", "enable", "n0"]);
+    let pebble = Pebble::start_for_dns_challenges(&cluster);
+    let ca = faults::net::address(0);
+
+    // The provider `exec` of lego runs this script in place of a DNS provider's API.
+    let provider = format!(
+        r#"[ $1 = present ] || exit 0; curl -fsS -d "{{\"host\": \"$2\", \"value\": \"$3\"}}" {ca}:8055/set-txt"#
+    );
+    std::fs::write(cluster.file("provider"), format!("#!/bin/sh\n{provider}\n")).expect("writable");
+    std::fs::copy(support::command::program(), cluster.bin_dir().join("minijob")).expect("copy the binary");
+
+    let options = format!(
+        "exec --server https://{ca}:14000/dir --dns.resolvers {ca}:5353 --dns.disable-cp\\n  EXEC_PATH: $PWD/provider\\n  \
+         EXEC_SEQUENCE_INTERVAL: 1\\n  LEGO_CA_CERTIFICATES: $PWD/pebble.crt"
+    );
+    cluster.shell(&format!(
+        r#"chmod 755 provider
+           steps=$(minijob init wildcard-tls | grep '^  minijob')
+           sed -i "s|cloudflare|{options}|; s|10.0.0.1,.*|$MINIJOB_ADDR|" wildcard-tls/renew.yml
+           echo unused | sh -ec "$steps" || {{ minijob logs wildcard-tls >&2; exit 1; }}"#
+    ));
+
+    cluster.deploy(&[cluster.web_job("pages", &format!("{{host: '*.example.com', {WILDCARD_TLS}}}"), "")]);
+    let served =
+        || cluster.curl(0, &["-o", "/dev/null", "-w", "%{certs}%{stderr}200", "https://any.example.com/"]);
+    cluster.wait_page(0, &["https://any.example.com/"]);
+    let first = served();
+
+    cluster.run_ok(&["trigger", "wildcard-tls", "--wait"]);
+    until(LONG_TIMEOUT, "the new certificate is served", || match served() {
+        Ok(second) if Ok(&second) != first.as_ref() => Ok(()),
+        same => Err(format!("{same:?}")),
+    });
+    assert_eq!(pebble.certificates(), 2);
+}
