@@ -27,6 +27,18 @@ groups:
       - api.example.com
       - {host: example.com, path: /api, port: http, strip_prefix: true, allow_ips: [10.0.0.0/8], tls: auto, timeout: 2m}
       - {host: old.example.com, redirect: "https://api.example.com"}
+      - host: app.example.com
+        port: http
+        sticky: true
+        compress: true
+        buffer: true
+        max_body: 20MiB
+        request_headers: {X-Debug: ""}
+        response_headers: {Strict-Transport-Security: max-age=31536000}
+        redirect: [{from: /old/(.*), to: /new/$1, permanent: true}]
+        forward_auth: {url: "http://auth:9091/verify", headers: [Remote-User]}
+      - {host: app.example.com, path: /health, exact: true, port: http, backend_tls: false}
+      - {tcp: 8000, port: http}
       # With secrets:
       # - {host: "*.example.org", basic_auth: users, tls: {certificate: site-cert, key: site-key}}
     # Jobs of other namespaces may connect by name only if they are listed here.

@@ -1,6 +1,7 @@
 //! The ingress: its speed and memory over HTTPS beside Traefik, Caddy and nginx, and failed requests during deployments.
 
 use std::fs;
+use std::io::Write as _;
 use std::time::Duration;
 
 use faults::cluster::Cluster;
@@ -51,6 +52,52 @@ pub(crate) fn speed(options: &Options) -> Result<()> {
             "| {name} | {} |",
             pids.iter().map(|pid| memory(*pid, key)).collect::<Result<Vec<_>>>()?.join(" | ")
         );
+    }
+    Ok(())
+}
+
+/// Measures the memory of the ingress while 1,000 uploads to a route with `buffer` are unfinished.
+pub(crate) fn uploads(_: &Options) -> Result<()> {
+    const UPLOADS: usize = 1000;
+    const PARTS: usize = 16;
+    let part = vec![b'x'; 64 << 10];
+
+    support::process::raise_open_file_limit();
+    let cluster = Cluster::start_for_names(1);
+    cluster.run_ok(&["ingress", "enable", "n0"]);
+    cluster.deploy(&[cluster.web_job("shop", &format!("{{host: {HOST}, tls: none, buffer: true}}"), "")]);
+    cluster.run_ok(&["ingress", "enable", "--trusted-proxies", &faults::net::address(0)]);
+    wait::sleep(Duration::from_secs(1))?;
+    let pid = cluster.hosts[0].ingress_pids()[0];
+
+    println!("| received by each upload | heap and stacks | another request |\n|---|---|---|");
+    let report = |received: usize| -> Result<()> {
+        let seconds = cluster
+            .curl(0, &["-o", "/dev/null", "-w", "%{time_total}%{stderr}200", &format!("http://{HOST}/")])?;
+        println!(
+            "| {} KiB | {} | {:.0} ms |",
+            received >> 10,
+            memory(pid, "RssAnon:")?,
+            seconds.parse::<f64>()? * 1e3
+        );
+        Ok(())
+    };
+    report(0)?;
+
+    let mut sockets = Vec::new();
+    for number in 0..UPLOADS {
+        let mut socket = cluster.net.admin_netns().connect(&cluster.hosts[0].address(), 80)?;
+        let client = format!("X-Forwarded-For: 192.0.2.{}", number % 100);
+        write!(socket, "POST /echo HTTP/1.1\r\nHost: {HOST}\r\n{client}\r\nContent-Length: 9999999\r\n\r\n")?;
+        sockets.push(socket);
+    }
+
+    for round in 1..=PARTS {
+        sockets.iter_mut().try_for_each(|socket| socket.write_all(&part))?;
+        wait::sleep(Duration::from_secs(1))?;
+        if round.is_power_of_two() {
+            report(round * part.len())?;
+        }
     }
     Ok(())
 }

@@ -34,6 +34,7 @@ const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
     ("names", "Failed connections, speed and scale of service names, compared with HAProxy", names::run),
     ("ingress", "Speed and memory of HTTPS routes, compared with Traefik, Caddy and nginx", ingress::speed),
     ("routes", "Failed requests to routes during deployments", ingress::deployments),
+    ("uploads", "Memory of the ingress during 1,000 slow uploads", ingress::uploads),
     ("alerts", "Time from a crash to its notification", alerts::run),
     ("schedules", "Start delay of scheduled runs, and CPU time of idle schedules", schedules::run),
     ("runs", "Memory use after many runs of one job", schedules::memory),

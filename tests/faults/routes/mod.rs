@@ -1,11 +1,13 @@
 //! Routes on several hosts. A test that names an issue of another project checks that minijob does not have the same failure.
 
+mod applications;
 mod certificates;
 mod clients;
 mod health;
 mod hostile;
 mod outages;
 mod rules;
+mod tcp;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;

@@ -6,6 +6,8 @@ use proto::model::{
     NamedNetwork, Order, Port, Program, Service,
 };
 
+use proto::catalog::NodeEntry;
+
 use super::*;
 use crate::state::{DeploymentAction, Kind, Revocation};
 use crate::testing::{CLUSTER_EPOCH, World, batch, job, node_identity, system};
@@ -62,12 +64,17 @@ fn copy_is_listed_from_its_placement_until_it_ends_and_its_group_until_the_purge
     world.put(batch("sum", 1));
     world.settle_healthy();
     let id = world.live("web")[0];
-    let [Update::Group(_, Some(sum)), Update::Group(_, Some(web)), Update::Copy(_, _, Some(copy))] =
-        &updates(&mut builder, &world)[..]
+    let [
+        Update::Node(_, Some(node)),
+        Update::Group(_, Some(sum)),
+        Update::Group(_, Some(web)),
+        Update::Copy(_, _, Some(copy)),
+    ] = &updates(&mut builder, &world)[..]
     else {
-        panic!("expected two groups and one copy")
+        panic!("expected the node, two groups and one copy")
     };
     assert_eq!((sum.address, web.addresses().count(), copy.is_eligible), (None, 2, true));
+    assert_eq!(node.jobs, [key("sum").job, key("web").job].into());
 
     report(&mut world, id, CheckStatus::Passing);
     let www = ServiceEntry {
@@ -86,8 +93,27 @@ fn copy_is_listed_from_its_placement_until_it_ends_and_its_group_until_the_purge
     world.report(0, AllocStatus::new(id, 99, AllocState::Stopped, Vec::new()));
     assert_eq!(
         updates(&mut builder, &world),
-        [Update::Group(key("web"), None), Update::Copy(key("web"), id, None)]
+        [
+            Update::Node(world.node(0), Some(NodeEntry { jobs: [key("sum").job].into(), ..node.clone() })),
+            Update::Group(key("web"), None),
+            Update::Copy(key("web"), id, None)
+        ]
     );
+}
+
+#[test]
+fn node_has_the_job_of_a_one_off_task_while_that_runs() {
+    let (world, mut builder) = (World::new(1), Builder::default());
+    updates(&mut builder, &world);
+
+    for one_offs in [OneOffs::from([(world.node(0), key("web").job)]), OneOffs::new()] {
+        let before = builder.rows().clone();
+        builder.set_one_offs(one_offs.clone());
+        let Update::Node(_, Some(node)) = decode(&builder.rows().updates_since(&before)[0]).unwrap() else {
+            panic!()
+        };
+        assert_eq!(node.jobs.len(), one_offs.len());
+    }
 }
 
 #[test]

@@ -116,7 +116,11 @@ async fn catalog_precedes_the_assignments_and_reaches_agents_without_any() {
     assert!(matches!(one.catalog[..], [Update::Reset(_), Update::Node(..)]), "{:?}", one.catalog);
     fixture.put("web", 1).await;
     one.receive_until("the allocation is assigned", |agent| !agent.to_run().is_empty()).await;
-    assert!(matches!(one.catalog[2..], [Update::Group(..), Update::Copy(..)]), "{:?}", one.catalog);
+    assert!(
+        matches!(one.catalog[2..], [Update::Node(..), Update::Group(..), Update::Copy(..)]),
+        "{:?}",
+        one.catalog
+    );
     let mut two = fixture.agent(2).await;
     assert_eq!(two.catalog.len(), 5);
     fixture.put("idle", 0).await;

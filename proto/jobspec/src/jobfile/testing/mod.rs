@@ -15,10 +15,10 @@ use proptest::{option, sample};
 use proto::ids::JobKey;
 use proto::model::{
     Access, Affinity, AlertKind, Auth, Backoff, CAPABILITIES, Condition, Confinement, Container, Dependency,
-    Group, Healthcheck, Interval, Isolate, Job, JobAlerts, JobType, Lifecycle, Limits, LogPolicy, Logging,
-    Mount, Network, NodeEnvFile, OnExhausted, OnLoss, Placement, Port, Program, Protocol, Pull, RLIMITS,
-    Reschedule, Resources, Restart, RestartOn, Rlimit, Route, RouteTls, Spread, Task, TaskFile, Volume,
-    VolumeSource,
+    ForwardAuth, Group, Healthcheck, Interval, Isolate, Job, JobAlerts, JobType, Lifecycle, Limits,
+    LogPolicy, Logging, Mount, Network, NodeEnvFile, OnExhausted, OnLoss, Placement, Port, Program, Protocol,
+    Pull, RLIMITS, RedirectRule, Reschedule, Resources, Restart, RestartOn, Rlimit, Route, RouteTls, Spread,
+    Task, TaskFile, Volume, VolumeSource,
 };
 use templates::templates;
 
@@ -496,9 +496,34 @@ fn with_name_settings(group: impl Strategy<Value = Group>) -> impl Strategy<Valu
     let access = (btree_set(name(), 0..3), any::<bool>())
         .prop_map(|(allow_from, private)| Access { allow_from, private });
     let settings = (access, option::of(millis(0, 1 << 30)), proptest::collection::vec(route(), 0..3));
-    (group, settings).prop_map(|(group, (access, drain_timeout, routes))| {
+    (group, settings, any::<[bool; 4]>()).prop_map(|(group, (access, drain_timeout, mut routes), flags)| {
+        routes.iter_mut().take(1).for_each(|route| forward_if_possible(route, &group, flags));
         if group.kind.is_batch() { group } else { Group { drain_timeout, access, routes, ..group } }
     })
+}
+
+/// Turns a redirect into a route with all options, if the group has a port without a service.
+fn forward_if_possible(route: &mut Route, group: &Group, [exact, sticky, compress, buffer]: [bool; 4]) {
+    let is_free = |name: &String| group.services.iter().all(|service| service.port.as_ref() != Some(name));
+    let mut ports = group.ports.iter().filter(|(name, port)| port.protocol != Protocol::Udp && is_free(name));
+    let Some((port, _)) = ports.next() else { return };
+
+    let headers = BTreeMap::from([("x-a".to_owned(), "b: c".to_owned()), ("x-d".to_owned(), String::new())]);
+    *route = Route {
+        port: Some(port.clone()),
+        redirect: None,
+        redirect_rules: vec![RedirectRule { from: "/(a)$".into(), to: "/${1}b".into(), permanent: true }],
+        forward_auth: Some(ForwardAuth { url: "http://auth/a".into(), headers: vec!["x-user".into()] }),
+        request_headers: headers.clone(),
+        response_headers: headers,
+        max_body: Some(1 << 20),
+        backend_tls: sticky,
+        exact,
+        sticky,
+        compress,
+        buffer,
+        ..route.clone()
+    };
 }
 
 /// A redirect, which is valid with any ports.

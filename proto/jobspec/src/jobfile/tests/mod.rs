@@ -11,6 +11,7 @@ mod ignored;
 mod inputs;
 mod networks;
 mod permissions;
+mod routes;
 mod runs;
 mod services;
 mod update;
