@@ -12,6 +12,7 @@ pub(super) fn of_file(project: &mut Project<'_>, root: &Node) {
     for text in [
         "unlike in Swarm, service names carry only TCP and hide the client's address, and jobs of the namespace that are not stacks can connect to them",
         "unlike in Swarm, a service that you remove from the file is stopped, and a tag that has moved is deployed only with `--pull`",
+        "as in Swarm, a container is replaced when it exits, which deletes the data in its image's `VOLUME`; mount a named volume there to keep it",
     ] {
         project.inform(Project::start(), text);
     }
@@ -55,9 +56,15 @@ fn ports(project: &mut Project<'_>, service: &Service) {
 
 /// Reports each risk of mounts once, with all the services that have it.
 pub(in crate::compose) fn of_services(project: &mut Project<'_>, services: &Services) {
-    let (mut with_socket, mut with_data) = (Vec::new(), Vec::new());
+    let (mut with_socket, mut with_data, mut with_anonymous) = (Vec::new(), Vec::new(), Vec::new());
     for service in services.values() {
+        let is_ephemeral = service.task.container().is_some_and(|container| container.ephemeral);
+
         for mount in &service.volumes {
+            if is_ephemeral && matches!(mount.source, Source::Anonymous) {
+                with_anonymous.push((mount.at, service.name.as_str()));
+            }
+
             let Source::Volume { volume, .. } = &mount.source else { continue };
             let is_local_data = !volume.shared && (volume.is_docker() || !mount.read_only);
 
@@ -79,6 +86,10 @@ pub(in crate::compose) fn of_services(project: &mut Project<'_>, services: &Serv
     report(
         with_socket,
         "the Docker socket shows only the containers of one node, and no Swarm services or nodes",
+    );
+    report(
+        with_anonymous,
+        "an anonymous volume is deleted whenever its container exits or is unhealthy; give the volume a name to keep its data",
     );
     report(
         with_data,

@@ -277,3 +277,14 @@ fn stack_without_the_flag_gets_a_hint() {
     assert!(has_hint("services: {web: {image: x}}\nnetworks: {default: {driver: overlay}}"));
     assert!(!has_hint("services: {web: {image: x, deploy: {resources: {limits: {cpus: 1}}}}}"));
 }
+
+#[test]
+fn anonymous_volume_is_a_risk_unless_it_is_kept() {
+    let is_reported = |keys| {
+        let notes = convert(keys, "").notes;
+        notes.iter().any(|note| note.is_risk && note.text.contains("anonymous volume is deleted"))
+    };
+
+    assert!(is_reported("volumes: [/data]"));
+    assert!(!is_reported("volumes: [/data], x-minijob: {ephemeral: false}"));
+}
