@@ -67,3 +67,31 @@ fn image_volume_is_kept_until_it_is_deleted_by_name() {
     assert_eq!(rows(), "5\n");
     remove("adopted");
 }
+
+#[test]
+fn ephemeral_volume_survives_a_new_container_and_ends_with_its_allocation() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    docker.image("e2e/volume:1", &json!({"Volumes": {"/data": {}}}));
+    let mut cluster = Cluster::start(0);
+    cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
+    cluster.wait_for_nodes(1);
+
+    let file = job(1, "docker: {ephemeral: true, recreate: true}\nrestart: {delay: 100ms}");
+    assert_eq!(cluster.submit_with(&file.replace("name: kept", "name: cache"), &[]).code, 0);
+    let exec = |script| cluster.run(&["exec", "cache", "--", "sh", "-c", script]).stdout;
+    exec("echo old >/tmp/layer");
+
+    assert_eq!(cluster.run(&["signal", "cache", "-s", "KILL"]).code, 0);
+    until(DEFAULT_TIMEOUT, "a new container has both rows", || match exec("cat /data/rows /tmp/layer") {
+        rows if rows == "1\n1\n" => Ok(()),
+        rows => Err(rows),
+    });
+
+    let mount = exec("grep ' /data ' /proc/self/mountinfo");
+    let volume = mount.split('/').skip_while(|part| *part != "volumes").nth(1).expect(&mount);
+    let inspect = || docker.call(&format!("GET /volumes/{volume}"), &Value::Null);
+    inspect().expect("the volume exists");
+    assert_eq!(cluster.run(&["stop", "--wait", "cache"]).code, 0);
+    until(DEFAULT_TIMEOUT, "the volume is deleted", || inspect().err().ok_or("it exists".to_owned()));
+}

@@ -222,6 +222,7 @@ impl Shared {
             self.remove_sandbox(&client, alloc).await;
             // Most allocations have no network of their own. The periodic cleanup retries other failures.
             let _ = client.remove_network(&self.owner.network(alloc)).await;
+            self.remove_ephemeral_volumes(&client, self.owner.alloc_filter(alloc), |_| true).await?;
             self.runs.forget(alloc).await;
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Names and labels that identify the agent's containers.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse};
@@ -88,7 +88,17 @@ impl Owner {
         format!("{}_sandbox", self.network(alloc))
     }
 
-    /// Returns whether a name could be one that the agent generates for a container or a network.
+    /// Returns the name of the volume that all attempts of a task mount at `path`.
+    pub(super) fn ephemeral_volume(&self, id: &AttemptId, path: &str) -> String {
+        format!("{}_{}_{:08x}", self.network(id.alloc), id.task, crc32fast::hash(path.as_bytes()))
+    }
+
+    /// Returns the labels that [`Self::alloc_filter`] selects.
+    pub(super) fn alloc_labels(&self, alloc: u64) -> BTreeMap<String, String> {
+        [(OWNER.to_owned(), self.dir.clone()), (ALLOC.to_owned(), AllocId(alloc).to_string())].into()
+    }
+
+    /// Returns whether a name could be one that the agent generates for a container, a network or a volume.
     pub(super) fn is_reserved(&self, name: &str) -> bool {
         name.contains(&format!("-{}-", self.prefix))
     }
@@ -138,6 +148,12 @@ pub(super) fn value<'l>(labels: &'l Option<HashMap<String, String>>, key: &str) 
 /// Returns the name that a task's container has without `docker.name`, also for another agent's container.
 pub(super) fn generated_name(labels: &HashMap<String, String>) -> Option<String> {
     Some(Owner::new(Path::new(labels.get(OWNER)?)).container(&attempt(labels)?, labels.get(NAME)?))
+}
+
+/// Checks the name as well as the labels, because a job can give its own volumes any label.
+pub(super) fn is_ephemeral_volume(name: &str, labels: &HashMap<String, String>) -> bool {
+    let Some((dir, alloc)) = labels.get(OWNER).zip(alloc(labels)) else { return false };
+    name.starts_with(&Owner::new(Path::new(dir)).network(alloc))
 }
 
 /// Returns the job of a display name such as `shop.api.0/web`.

@@ -11,6 +11,7 @@ mod cpu;
 mod cursor;
 pub mod daemon;
 mod dangling;
+mod ephemeral_volumes;
 mod error;
 pub mod exec;
 pub mod foreign;

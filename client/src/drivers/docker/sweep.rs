@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::ContainerSummaryStateEnum as Phase;
+use bollard::models::{ContainerSummaryStateEnum as Phase, Volume};
 use bollard::query_parameters::{ListContainersOptions, ListNetworksOptions};
 use executor::clock;
 
@@ -41,8 +41,8 @@ impl Shared {
         }
     }
 
-    /// Removes exited containers and empty networks whose agent no longer exists. With `own`, also removes
-    /// those of this agent.
+    /// Removes the exited containers, ephemeral volumes and empty networks whose agent no longer exists. With `own`,
+    /// also removes those of this agent.
     pub(super) async fn sweep(&self, own: bool) {
         let Ok(client) = self.daemon.client().await else { return };
         let labeled = || Some(label::filter(label::OWNER));
@@ -62,6 +62,12 @@ impl Shared {
                 tracing::debug!(container = id, %error, "cannot remove container");
             }
         }
+
+        let is_selected = |volume: &Volume| volume.labels.get(label::OWNER).is_some_and(is_orphaned);
+        if self.remove_ephemeral_volumes(&client, label::filter(label::OWNER), is_selected).await.is_err() {
+            return;
+        }
+
         let _guard = self.networks.named.lock().await;
         let Ok(containers) = self.list_containers(&client, HashMap::new()).await else { return };
         let options = ListNetworksOptions { filters: labeled() };

@@ -106,6 +106,8 @@ impl Shared {
                 }
                 // The runner keeps a one-off task and the slot's allocation apart.
                 kept.extend(container.one_off.is_none().then(|| name.clone()));
+            } else if container.one_off.is_none() {
+                name = self.ensure_ephemeral_volume(client, &spec.id, container, &path).await?;
             }
             let read_only = !name.is_empty() && container.one_off.is_some_and(|it| !it.writes_kept_volumes);
             prepared.volumes.push(DockerVolume { read_only, ..DockerVolume::new(name, path) });
@@ -185,7 +187,7 @@ impl Shared {
                         "external volume {name} does not exist on this node; create it with `docker volume create {name}`"
                     )));
                 }
-                None if is_anonymous_volume_name(name) => {
+                None if is_anonymous_volume_name(name) || self.owner.is_reserved(name) => {
                     return Err(refused(format!(
                         "the name {name} is reserved for anonymous volumes; choose another name"
                     )));
@@ -257,7 +259,7 @@ impl Shared {
         Ok(other)
     }
 
-    async fn create_volume(
+    pub(super) async fn create_volume(
         &self,
         client: &Docker,
         container: &Container,
