@@ -18,7 +18,7 @@ pub(super) fn node_entry(state: &State, id: NodeId, one_offs: &OneOffs) -> Optio
 
     let node = state.nodes.get(&id)?;
     let placed = state.allocs_on(node).filter(|alloc| !alloc.is_terminal()).map(|alloc| &*alloc.job);
-    let unknown = node.unknown_allocs().map(|unknown| &unknown.origin.job);
+    let unknown = node.trusted_unknown_allocs().map(|unknown| &unknown.origin.job);
     let one_off = one_offs.iter().filter(|(host, _)| *host == id).map(|(_, job)| job);
 
     Some(NodeEntry {
@@ -199,7 +199,7 @@ fn service_entry(state: &State, alloc: &Alloc, spec: &Group, service: &Service) 
 /// Returns the allocations that a restore has removed from the state, but that still run in a group with an address.
 pub(super) fn unknown_copies(state: &State) -> impl Iterator<Item = (GroupKey, AllocId, CopyEntry)> {
     let nodes = state.nodes.with_orphans().filter(|node| state.epochs.restored.is_some() && node.is_up());
-    let unknown = nodes.flat_map(|node| node.unknown_allocs());
+    let unknown = nodes.flat_map(|node| node.trusted_unknown_allocs());
     unknown.filter(|unknown| state.allocs.get(unknown.id).is_none()).filter_map(|unknown| {
         let origin = unknown.origin;
         let node = unknown.node;

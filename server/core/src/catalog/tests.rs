@@ -250,6 +250,26 @@ fn unknown_allocation_is_a_copy_only_after_a_restore_and_until_its_slot_has_anot
 }
 
 #[test]
+fn node_gains_no_access_by_reporting_an_invented_allocation() {
+    let mut world = World::new(1);
+    let jobs_after_report = |world: &mut World, name| {
+        let GroupKey { job, group } = key(name);
+        let origin =
+            AllocOrigin { job, group, index: 0, version: JobVersion(1), fence: None, volumes: vec![] };
+        let status = AllocStatus::new(AllocId(500), 1, AllocState::Running, Vec::new());
+        world.register(0, vec![(CLUSTER_EPOCH, AllocStatus { origin: Some(Box::new(origin)), ..status })]);
+
+        entries::node_entry(&world.state, world.node(0), &OneOffs::new()).unwrap().jobs.len()
+    };
+    assert_eq!(jobs_after_report(&mut world, "web"), 0);
+
+    let (cluster_epoch, server) = (ClusterEpoch(9), proto::ids::ServerId(1));
+    world.apply(Kind::Recover { cluster_epoch, survivor: "s1".into() });
+    world.apply(Kind::EstablishLeadership { server, boot_nonce: 2, cluster_epoch });
+    assert_eq!(["web", "web", "db", "db"].map(|name| jobs_after_report(&mut world, name)), [1, 1, 0, 0]);
+}
+
+#[test]
 fn large_services_are_omitted_from_a_large_catalog() {
     let mut builder = Builder::default();
     let large = |bytes| {

@@ -28,6 +28,10 @@ pub struct Orphan {
     pub origin: Option<AllocOrigin>,
     /// The kept anonymous volumes that its tasks use.
     pub kept_volumes: Vec<String>,
+    /// Whether the node has reported it since its first registration in this cluster epoch. No allocation becomes
+    /// unknown later and keeps running, so any other report may come from a stolen key, and gives no access to services.
+    #[serde(default, skip_serializing_if = "proto::encoding::is_default")]
+    pub is_trusted: bool,
 }
 
 impl Orphan {
@@ -173,6 +177,11 @@ impl NodeRecord {
     pub fn unknown_allocs(&self) -> impl Iterator<Item = UnknownAlloc<'_>> {
         let orphans = self.orphans.iter();
         orphans.filter_map(|(id, it)| Some(UnknownAlloc { id: *id, node: self, origin: it.origin.as_ref()? }))
+    }
+
+    /// Returns the unknown allocations that may use and serve service names. See [`Orphan::is_trusted`].
+    pub fn trusted_unknown_allocs(&self) -> impl Iterator<Item = UnknownAlloc<'_>> {
+        self.unknown_allocs().filter(|unknown| self.orphans[&unknown.id].is_trusted)
     }
 
     /// Returns the allocations that the state does not have, and that have not been asked to stop.

@@ -8,25 +8,32 @@ use proto::model::{
 use crate::state::admission::UNKNOWN_ALLOCS;
 use crate::state::apply::ApplyResult;
 use crate::state::history::events::EventDraft;
-use crate::state::{Alloc, Changes, Orphan, Rejection, State};
+use crate::state::{Alloc, Changes, NodeRecord, Orphan, Rejection, State};
 
 /// Maximum number of allocations in the message of a condition.
 const ALLOCS_NAMED: usize = 5;
 
 impl State {
-    /// Records an allocation of a registration. With `is_removed`, the state once had it, and stops it.
+    /// Records an allocation of a registration. With `is_removed`, the state once had it, and stops it. `earlier` is
+    /// the node's record from its previous registration in this cluster epoch.
     pub(in crate::state) fn add_orphan(
         &mut self,
         node: NodeId,
         status: AllocStatus,
         resources: Resources,
         is_removed: bool,
+        earlier: Option<&NodeRecord>,
         changes: &mut Changes,
     ) {
         let AllocStatus { id, tasks, origin, .. } = status;
         let name = origin.as_ref().map(|origin| format!(" of job `{}`", origin.job)).unwrap_or_default();
         let kept_volumes = tasks.iter().flat_map(|task| task.kept_volumes.clone()).collect();
-        let orphan = Orphan { resources, origin: origin.map(|it| *it), kept_volumes };
+        let is_trusted = earlier.is_none_or(|record| {
+            let mut trusted = record.trusted_unknown_allocs();
+            trusted
+                .any(|known| known.id == id && origin.as_ref().is_some_and(|it| it.job == known.origin.job))
+        });
+        let orphan = Orphan { resources, origin: origin.map(|it| *it), kept_volumes, is_trusted };
         if let Some(mut record) = self.nodes.get_mut(&node) {
             // An id that is reported twice, for example from two clusters, is counted once.
             let before = record.orphans.insert(id, orphan);

@@ -35,6 +35,7 @@ impl State {
             fail_on(self.reject_ambiguous_member(identity.id.0, &identity.name, &[]))?;
         }
         let (id, name) = (identity.id, identity.name.clone());
+        let earlier = self.nodes.get(&id).filter(|node| !self.awaits_report(node)).cloned();
         self.track_boot(&identity);
         let inherited = self.inherit_fenced(&identity, changes);
         self.sync_orphans(id, changes);
@@ -58,7 +59,7 @@ impl State {
             } else if !status.state.is_terminal() {
                 let is_removed = self.has_removed(cluster_epoch, status.id);
                 unknown_ids.extend(Some(status.id).filter(|_| !is_removed));
-                self.add_orphan(id, status, resources, is_removed, changes);
+                self.add_orphan(id, status, resources, is_removed, earlier.as_deref(), changes);
             }
         }
         self.report_unknown(id, unknown_ids, changes);
