@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ids::NodeId;
 use crate::view::{
     AuditEntry, DiagnosisList, KeyStatus, MemberList, ServerList, SettingList, SettingView, Version,
     WriteResult,
@@ -63,6 +64,18 @@ operations! {
     AppendAudit -> (), Needs(Peer), LocalWrite {
         body { entries: Vec<AuditEntry> }
     }
+
+    /// Report the one-off tasks that a former leader has started, and that still run
+    ReportOneOffs -> (), Needs(Peer), LocalWrite {
+        body { entries: Vec<RunningOneOff> }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct RunningOneOff {
+    pub node: NodeId,
+    pub namespace: String,
+    pub job: String,
 }
 
 /// A number, a Boolean, or a string as accepted by `operator settings set`, such as `4s` or `default`.

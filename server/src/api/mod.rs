@@ -14,6 +14,7 @@ mod forward;
 mod grpc;
 pub mod handlers;
 mod http;
+mod one_offs;
 mod origin;
 mod request_log;
 mod revocation;
@@ -41,7 +42,6 @@ use tonic::service::Routes;
 
 pub use self::ui::editor::ConvertCompose;
 pub use self::ui::session::Logins;
-pub use audit::run_audit;
 pub use forward::Forwarder;
 pub use serve::serve;
 pub use token::{InvalidToken, Token};
@@ -91,6 +91,11 @@ pub struct Context {
     /// The status of the servers, for the web UI.
     pub servers: ui::servers::ServerCache,
     pub convert_compose: ConvertCompose,
+}
+
+/// Runs the work that belongs to no request. Never returns.
+pub async fn run_background(context: Context) {
+    tokio::join!(audit::run_audit(context.clone()), one_offs::report_one_offs(context));
 }
 
 /// Builds the router from the route table. `services` are the gRPC services of other modules, such as the agent service

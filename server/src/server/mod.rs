@@ -204,7 +204,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         servers: Default::default(),
     };
     let tls = certificates.as_ref().map(Certificates::acceptor);
-    tasks.spawn(stop.clone().run_until_cancelled_owned(api::run_audit(context.clone())));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(api::run_background(context.clone())));
     tasks.spawn(api::serve(listener, api::router(context, services), tls, cluster.clone(), stop.clone()));
     let (fatal_tx, fatal) = watch::channel(None);
     let failure = watch_for_failure(cluster.clone(), membership.clone(), fatal_tx);

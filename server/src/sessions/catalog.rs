@@ -1,11 +1,12 @@
 //! Keeps the service catalog of the newest state for all sessions.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use proto::ids::{JobKey, NodeId};
 use proto::wire::v1;
-use server_core::catalog::{Builder, Rows};
+use server_core::catalog::{Builder, OneOffs, Rows};
 use server_core::state::State;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::WeakSender;
@@ -19,12 +20,16 @@ const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often the feed looks for one-off tasks that have ended.
 const ONE_OFF_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the one-off task of another server counts as running after its last report.
+const REPORT_VALIDITY: Duration = Duration::from_secs(30);
 
 /// Followers keep the catalog too, so that a new leader does not have to build it while the agents register.
 #[derive(Default)]
 pub(super) struct CatalogFeed {
     builder: Mutex<Builder>,
     one_offs: Mutex<Vec<OneOff>>,
+    /// The one-off tasks of former leaders, with the times of their last reports.
+    reported_one_offs: Mutex<BTreeMap<(NodeId, JobKey), Instant>>,
     has_new_one_off: Notify,
 }
 
@@ -51,13 +56,27 @@ impl CatalogFeed {
         self.has_new_one_off.notify_one();
     }
 
-    /// Passes the running one-off tasks to the builder. Returns whether there are any.
-    fn update_one_offs(&self) -> bool {
+    pub(super) fn own_one_offs(&self) -> OneOffs {
         let mut one_offs = self.one_offs.lock();
         one_offs.retain(|task| task.input.strong_count() > 0);
+        one_offs.iter().map(|task| (task.node, task.job.clone())).collect()
+    }
 
-        self.builder.lock().set_one_offs(one_offs.iter().map(|task| (task.node, task.job.clone())).collect());
-        !one_offs.is_empty()
+    pub(super) fn confirm_one_offs(&self, running: OneOffs) {
+        self.reported_one_offs.lock().extend(running.into_iter().map(|task| (task, Instant::now())));
+        self.has_new_one_off.notify_one();
+    }
+
+    /// Passes the running one-off tasks to the builder. Returns whether there are any.
+    fn update_one_offs(&self) -> bool {
+        let mut running = self.own_one_offs();
+        let mut reported = self.reported_one_offs.lock();
+        reported.retain(|_, at| at.elapsed() < REPORT_VALIDITY);
+        running.extend(reported.keys().cloned());
+
+        let has_any = !running.is_empty();
+        self.builder.lock().set_one_offs(running);
+        has_any
     }
 
     /// Calls `announce` whenever the catalog has changed. Runs until canceled.

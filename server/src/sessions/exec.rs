@@ -4,6 +4,7 @@ use proto::error::Error;
 use proto::ids::{JobKey, NodeId, random_u64};
 use proto::model::Group;
 use proto::wire::v1::{self, exec_output, exec_up};
+use server_core::catalog::OneOffs;
 use server_core::state::{State, VersionRecord};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -38,6 +39,16 @@ impl Hub {
         let task = self.open_exec(node, request).await?;
         self.shared.catalog.add_one_off(node, job.clone(), &task);
         Ok(task)
+    }
+
+    /// Returns the running one-off tasks that this server has started.
+    pub(crate) fn own_one_offs(&self) -> OneOffs {
+        self.shared.catalog.own_one_offs()
+    }
+
+    /// Records that the one-off tasks of another server still run.
+    pub(crate) fn confirm_one_offs(&self, running: OneOffs) {
+        self.shared.catalog.confirm_one_offs(running);
     }
 
     /// Describes the allocation of a one-off task in a slot on a node. The group and the task must exist in `version`.

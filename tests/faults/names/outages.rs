@@ -1,6 +1,8 @@
 //! Names and connections while parts of minijob or of the host fail.
 
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::fs::MetadataExt as _;
+use std::process::Stdio;
 use std::time::Duration;
 
 use faults::cluster::{Cluster, LONG_TIMEOUT};
@@ -203,4 +205,33 @@ fn names_work_while_a_backup_is_restored_onto_a_new_server() {
     wait_for_enrollments(2);
     cluster.run_ok(&["operator", "snapshot", "restore", "--yes", &backup]);
     assert_no_failure(&load.finish());
+}
+
+#[test]
+fn one_off_task_reaches_other_nodes_after_an_election() {
+    let mut cluster = Cluster::for_names_with_servers(3, 3);
+    cluster.bootstrap();
+    cluster.run_ok(&["operator", "settings", "set", "node_timeout=2m"]);
+    cluster.deploy(&[jobs::server("web", "node: n1"), jobs::unchecked("migrate", "node: n0")]);
+    cluster.run_ok(&["stop", "--wait", "migrate"]);
+
+    // A follower would end the stream when the leader changes.
+    let leader = cluster.leader();
+    let script = "echo started; read line; probe get web 80";
+    let mut command =
+        cluster.user_via(leader).command(&["exec", "--new", "-i", "migrate", "--", "sh", "-c", script]);
+    let mut task = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the CLI starts");
+    let mut lines = BufReader::new(task.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    assert_eq!(lines.next().as_deref(), Some("started"));
+
+    let other = cluster.user_via(cluster.others(leader)[0]);
+    cluster.hosts[leader].freeze_server(true);
+    assert_eq!(other.run(&["operator", "settings", "set", "node_timeout=3m"]).code, 0);
+    cluster.hosts[leader].freeze_server(false);
+    // Only a node that is connected to the new leader checks its callers.
+    cluster.deploy(&[jobs::server("later", "node: n1")]);
+
+    drop(task.stdin.take());
+    let greeting = lines.next().unwrap_or_default();
+    assert!(task.wait().expect("it has run").success() && greeting.starts_with("default/web/"), "{greeting}");
 }

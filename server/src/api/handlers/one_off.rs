@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use proto::api::cluster::ReportOneOffs;
 use proto::error::Error;
+use proto::ids::JobKey;
 use proto::model::{Group, Lifecycle};
 use proto::wire::v1;
 use server_core::scheduler::{active_groups, place_one_off};
 use server_core::state::{JobRecord, State};
 
-use super::{Call, Caller, TaskQuery, resolve};
+use super::{Call, Caller, Handler, TaskQuery, resolve};
 use crate::sessions::ExecChannels;
 
 /// Audits the request, and asks the agent to start the task.
@@ -53,6 +55,14 @@ pub(super) async fn start(
         ..v1::OpenExec::default()
     };
     hub.open_one_off(placed.node, &record.key, request).await
+}
+
+impl Handler for ReportOneOffs {
+    async fn handle(self, Call { context, .. }: Call<'_>) -> Result<(), Error> {
+        let running = self.entries.into_iter().map(|task| (task.node, JobKey::new(task.namespace, task.job)));
+        context.hub.confirm_one_offs(running.collect());
+        Ok(())
+    }
 }
 
 /// Returns the job, a group of its current version, and the slot if the query names one.

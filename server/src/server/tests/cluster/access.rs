@@ -211,7 +211,9 @@ fn routes() -> Vec<Route> {
         let expected =
             EXPECTED.iter().find(|(.., names)| names.split_whitespace().any(|known| known == name));
         let needs = match rpc {
-            Some(("Agent" | "Enrollment" | "Peer" | "Raft", _) | ("Control", "AppendAudit")) => None,
+            Some(
+                ("Agent" | "Enrollment" | "Peer" | "Raft", _) | ("Control", "AppendAudit" | "ReportOneOffs"),
+            ) => None,
             _ if path == "/ui/login/redeem" => None,
             _ if expected.is_none() && name.starts_with("GET/ui") => Some((
                 Viewer,
