@@ -20,6 +20,7 @@ use super::buffer::Buffered;
 use super::compress::Compressed;
 use super::connection::Peer;
 use super::routes::ActiveRoute;
+use super::spool::Queue;
 use super::stall;
 
 /// An upload may take any time, but must not pause for longer than this.
@@ -91,6 +92,12 @@ pub(super) enum Reply {
         body: Download,
         exchange: Box<Exchange>,
     },
+    /// A forwarded response that can outlast its exchange with the copy.
+    Buffered {
+        body: Buffered,
+        permits: Arc<Permits>,
+        _peer: Arc<Peer>,
+    },
 }
 
 /// The body of a copy's response, as the client gets it.
@@ -106,7 +113,7 @@ pub(super) type Permits = [Permit; 3];
 pub(super) struct Exchange {
     pub(super) _lease: Lease,
     pub(super) permits: Arc<Permits>,
-    pub(super) _peer: Arc<Peer>,
+    pub(super) peer: Arc<Peer>,
     /// The route and the copy that send the response. `None` for the web UI.
     pub(super) source: Option<(ActiveRoute, AllocId)>,
 }
@@ -199,7 +206,7 @@ impl Body for Upload {
         match &self.source {
             Source::Empty => true,
             Source::Client(body) => body.is_end_stream(),
-            Source::Buffer(body) => body.remaining() == 0,
+            Source::Buffer(body) => body.has_ended(),
         }
     }
 
@@ -207,8 +214,17 @@ impl Body for Upload {
         match &self.source {
             Source::Empty => SizeHint::with_exact(0),
             Source::Client(body) => body.size_hint(),
-            Source::Buffer(body) => SizeHint::with_exact(body.remaining()),
+            Source::Buffer(body) => body.size_hint(),
         }
+    }
+}
+
+impl Reply {
+    /// Returns a forwarded response that the copy can finish before the client has read it.
+    pub(super) fn buffered(body: Download, exchange: Box<Exchange>, queue: Queue) -> Self {
+        let (permits, peer) = (exchange.permits.clone(), exchange.peer.clone());
+        let body = Buffered::read_ahead(Self::Forwarded { body, exchange }, queue);
+        Self::Buffered { body, permits, _peer: peer }
     }
 }
 
@@ -230,20 +246,21 @@ impl Body for Reply {
     type Error = io::Error;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        match self.get_mut() {
-            Self::Own(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
-            Self::Forwarded { body, exchange } => {
-                let frame = match body {
-                    Download::Plain(body) => Pin::new(body).poll_frame(context).map_err(io::Error::other),
-                    Download::Compressed(compressed) => compressed.poll_frame(context),
-                };
-                // hyper asks for the next frame only when the flow control window is open.
-                stall::set_waiting_for_client(frame.is_ready());
-
-                let counted = |bytes| Bytes::from_owner(Chunk { bytes, _permits: exchange.permits.clone() });
-                frame.map_ok(|frame| frame.map_data(counted))
+        let (frame, permits) = match self.get_mut() {
+            Self::Own(text) => return Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
+            Self::Forwarded { body: Download::Plain(body), exchange } => {
+                (Pin::new(body).poll_frame(context).map_err(io::Error::other), &exchange.permits)
             }
-        }
+            Self::Forwarded { body: Download::Compressed(body), exchange } => {
+                (body.poll_frame(context), &exchange.permits)
+            }
+            Self::Buffered { body, permits, .. } => (body.poll_part(context).map_ok(Frame::data), &*permits),
+        };
+        // hyper asks for the next frame only when the flow control window is open.
+        stall::set_waiting_for_client(frame.is_ready());
+
+        let counted = |bytes| Bytes::from_owner(Chunk { bytes, _permits: permits.clone() });
+        frame.map_ok(|frame| frame.map_data(counted))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -251,6 +268,7 @@ impl Body for Reply {
             Self::Own(text) => text.is_none(),
             Self::Forwarded { body: Download::Plain(body), .. } => body.is_end_stream(),
             Self::Forwarded { body: Download::Compressed(_), .. } => false,
+            Self::Buffered { body, .. } => body.has_ended(),
         }
     }
 
@@ -259,6 +277,7 @@ impl Body for Reply {
             Self::Own(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
             Self::Forwarded { body: Download::Plain(body), .. } => body.size_hint(),
             Self::Forwarded { body: Download::Compressed(_), .. } => SizeHint::default(),
+            Self::Buffered { body, .. } => body.size_hint(),
         }
     }
 }

@@ -12,11 +12,13 @@ use hyper_util::rt::TokioIo;
 use pool::Owner;
 
 use super::body::{Download, Exchange, Permits, Reply, Upload, UploadError};
+use super::buffer::Buffered;
 use super::connection::BUFFER_BYTES;
 use super::headers::{self, HeaderChanges, Origin, Protocol};
 use super::outcome::{Outcome, Visitor};
 use super::request::{Answer, Received, owner_of};
 use super::routes::ActiveRoute;
+use super::spool::PART_BYTES;
 use super::{Ingress, compress, sticky};
 
 pub(super) struct Admitted<'o> {
@@ -72,9 +74,16 @@ impl Ingress {
         }
 
         let source = outcome.alloc().map(|alloc| (route.clone(), alloc));
-        let exchange = Box::new(Exchange { _lease: lease, permits: Arc::new(permits), _peer: peer, source });
+        let exchange = Box::new(Exchange { _lease: lease, permits: Arc::new(permits), peer, source });
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            // A small response fits into the buffers of the sockets, and gRPC needs its trailers.
+            let is_small = response.size_hint().exact().is_some_and(|bytes| bytes <= PART_BYTES as u64);
             let response = self.encode(response, encodings, &client).await;
+
+            if route.spec.buffer && protocol != Protocol::Http2 && !is_small {
+                let queue = self.spool.responses.queue(&route.job, &client);
+                return Ok(response.map(|body| Reply::buffered(body, exchange, queue)));
+            }
             return Ok(response.map(|body| Reply::Forwarded { body, exchange }));
         }
 
@@ -96,11 +105,11 @@ impl Ingress {
             return Ok(body);
         }
 
-        let buffered = self.spool.read(body, &route.job, client).await;
+        let buffered = Buffered::read_all(body, self.spool.uploads.queue(&route.job, client)).await;
         if let Err(UploadError::Buffer(error)) = &buffered {
             self.failures.warn(format_args!("route {} cannot buffer an upload: {error}", route.spec.name()));
         }
-        buffered
+        buffered.map(Upload::buffered)
     }
 
     /// `encodings` are those that the client accepts, if the route has `compress`.

@@ -17,6 +17,7 @@ mod probes;
 mod proxy_protocol;
 mod request;
 mod routes;
+mod spool;
 mod stall;
 mod sticky;
 mod tcp;
@@ -40,9 +41,9 @@ use tokio_util::task::TaskTracker;
 
 pub use self::access_log::AccessLog;
 use self::backends::Backends;
-pub use self::buffer::Spool;
 use self::connection::Service;
 use self::routes::Routes;
+pub use self::spool::Spool;
 use crate::proxy::Proxy;
 use crate::proxy::limits::{ConnectionSet, Throttle, report_pools};
 use crate::tables::Tables;
@@ -128,8 +129,8 @@ pub async fn serve(
         &ingress.requests_by_job,
         &ingress.requests_by_route,
         &ingress.requests_by_client,
-        &ingress.spool.by_job,
-        &ingress.spool.by_client,
+        &ingress.spool.uploads.by_job,
+        &ingress.spool.uploads.by_client,
     ];
     // The routes must be loaded before the first connection is accepted.
     tokio::select! {

@@ -46,8 +46,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The log is emptied when it exceeds this size.
 const MAX_LOG_BYTES: i64 = 1 << 20;
 
-/// The directory for buffered uploads, in the control directory.
-const UPLOADS: &str = "uploads";
+/// The directory for buffered bodies, in the control directory.
+const SPOOL: &str = "spool";
 
 #[derive(Debug)]
 struct Process {
@@ -217,7 +217,7 @@ impl Process {
             Sockets::Names { dns, proxy, tunnel } => self.serve_names(dns, proxy, tunnel, predecessors).await,
             Sockets::Ingress { http, https, tcp } => {
                 let access_log = ingress::AccessLog::open()?;
-                let spool = ingress::Spool::open(Path::new(UPLOADS))?;
+                let spool = ingress::Spool::open(Path::new(SPOOL))?;
                 let resources = ingress::Resources { http, https, tcp, access_log, spool };
                 confine::drop_root()?;
 

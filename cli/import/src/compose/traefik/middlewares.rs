@@ -169,7 +169,7 @@ fn apply_buffering(
     route: &mut Route,
 ) -> Option<()> {
     if !matches!(setting, "maxrequestbodybytes" | "memrequestbodybytes") {
-        let text = "`buffering` applies only to requests: responses are streamed, and have no limit";
+        let text = "`buffering` limits only requests: responses can have any size, and are not retried";
         project.note(middleware.at, text);
     }
 

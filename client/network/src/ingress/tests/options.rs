@@ -188,8 +188,56 @@ async fn buffered_body_reaches_the_copy_only_when_it_is_complete() {
         backend.write_all(OK.as_bytes()).await.unwrap();
         assert_status(&read_header(&mut client).await, 200);
         settle().await;
-        assert_eq!(fixture.ingress.spool.by_client.used(), 0);
+        assert_eq!(fixture.ingress.spool.uploads.by_client.used(), 0);
     }
+}
+
+#[tokio::test]
+async fn copy_finishes_a_buffered_response_before_its_client_unless_the_space_is_full() {
+    let fixture = Fixture::with(|route| route.buffer = true).await;
+    let space = &fixture.ingress.spool.responses.by_client;
+    let body: Vec<u8> = (0..3 << 20).map(|index| (index % 251) as u8).collect();
+    let response =
+        [format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(), &body].concat();
+
+    for free_mib in [0, 1, 4] {
+        let owner = pool::Owner::Address([192, 0, 2, 1].into());
+        let mut taken = Vec::from_iter(std::iter::from_fn(|| space.try_acquire(&owner, 1).ok()));
+        taken.truncate(taken.len() - free_mib);
+
+        let mut backend = fixture.backend().await;
+        let mut client = fixture.client(GET).await;
+        read_header(&mut backend).await;
+        let response = response.clone();
+        let sent = tokio::spawn(async move { backend.write_all(&response).await.unwrap() });
+
+        let fits = free_mib == 4;
+        assert_eq!(timeout(if fits { 30 * SECOND } else { SECOND / 2 }, sent).await.is_ok(), fits);
+
+        read_header(&mut client).await;
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.unwrap();
+        assert!(received == body);
+        settle().await;
+        assert_eq!(space.used(), taken.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn buffered_stream_is_not_held_back_and_never_looks_complete_after_a_crash() {
+    let fixture = Fixture::with(|route| route.buffer = true).await;
+    let mut backend = fixture.backend().await;
+    let mut client = fixture.client(GET).await;
+    read_header(&mut backend).await;
+    backend.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n").await.unwrap();
+
+    read_header(&mut client).await;
+    let mut first = [0; 10];
+    timeout(SECOND, client.read_exact(&mut first)).await.unwrap().unwrap();
+    assert_eq!(&first, b"5\r\nfirst\r\n");
+
+    drop(backend);
+    assert_eq!(client.read_to_end(&mut Vec::new()).await.unwrap(), 0);
 }
 
 #[tokio::test(start_paused = true)]
