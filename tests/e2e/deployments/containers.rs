@@ -115,3 +115,40 @@ fn setting_that_the_node_cannot_provide_stops_nothing() {
     assert!(refused.code == 1 && refused.stderr.contains("creates no directory"), "{refused:?}");
     succeed(cluster, &["stop", "web"]);
 }
+
+#[test]
+fn stacks_with_the_same_service_name_stay_apart_behind_traefik() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let Site { cluster, traefik, .. } = &start_site(docker);
+
+    for site in ["store", "blog"] {
+        let router = format!("traefik.http.routers.{site}");
+        let labels = [
+            "traefik.enable=true".to_owned(),
+            "traefik.http.middlewares.zip.compress=true".to_owned(),
+            format!("traefik.http.services.{site}.loadbalancer.server.port=80"),
+            format!("{router}.rule=Host(`{site}.example`)"),
+            format!("{router}-named.rule=Host(`named.{site}.example`)"),
+            format!("{router}-named.service={site}"),
+            format!("{router}-named.middlewares=zip@swarm"),
+        ];
+        let script = format!("echo {site} >/tmp/index.html; exec busybox httpd -f -h /tmp");
+        let web = json!({"image": IMAGE, "command": ["sh", "-c", script], "stop_grace_period": "100ms", "deploy": {"labels": labels}});
+
+        std::fs::write(cluster.dir().join("stack.yml"), json!({"services": {"web": web}}).to_string())
+            .expect("writable");
+        succeed(cluster, &["run", "--wait", "--stack", site, "--traefik-consul", "stack.yml"]);
+    }
+
+    for site in ["blog", "store"] {
+        for host in [format!("{site}.example"), format!("named.{site}.example")] {
+            let load = traefik.load(&host, site);
+            std::thread::sleep(QUIET_TIME / 3);
+            assert_no_failures(load, &[site]);
+        }
+    }
+    for site in ["store", "blog"] {
+        succeed(cluster, &["stop", site]);
+    }
+}

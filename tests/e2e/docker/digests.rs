@@ -168,6 +168,34 @@ fn compose_project_is_deployed_when_its_local_image_changes() {
 }
 
 #[test]
+fn stack_ignores_a_stale_tag_on_its_node_and_reports_a_missing_login() {
+    let docker = DockerDaemon::start(&[]);
+    let _netns = docker.enter();
+    let site = Site::start(&docker);
+    site.publish("stale");
+    docker.pull(&site.image, false).expect("the tag exists");
+    // Publishing removes the tag from the node, so another tag keeps the pulled image meanwhile.
+    let kept = site.image.replace("app:1", "app:kept");
+    let tag = |from: &str, to: &str| {
+        docker.call(&format!("POST /images/{from}/tag?repo={to}"), &Value::Null).expect(from)
+    };
+    tag(&site.image, &kept);
+    site.publish("current");
+    tag(&kept, &site.image);
+    site.write_project("");
+
+    let host = site.image.replace("/app:1", "");
+    std::fs::write(site.cluster.dir().join("config.json"), json!({"auths": {&host: {}}}).to_string())
+        .expect("writable");
+    let mut command = site.cluster.command(&["run", "--wait", "--stack", "web", "web.yml"]);
+    command.env("DOCKER_CONFIG", site.cluster.dir());
+
+    let run = support::command::run_with_stdin(command, "");
+    assert!(run.code == 0 && run.stderr.contains(&format!("minijob registry login {host}")), "{run:?}");
+    site.assert_prints("current");
+}
+
+#[test]
 fn pull_always_follows_the_registry_and_a_dropped_digest_names_the_remedy() {
     let docker = DockerDaemon::start(&[]);
     let _netns = docker.enter();
