@@ -52,6 +52,7 @@ const RULES: &[Rule] = &[
     Rule(Only("dev, validate, convert, schema, supervise, server, registrator, up, down, context use, completion, \
                init, man, version, operator key, operator key rotate, operator raft recover, operator snapshot inspect"),
         Always, CONNECTION, IS_LOCAL),
+    Rule(Only("login"), Always, "--context --token --ca-file --namespace", "does not apply to `minijob login [TOKEN] [--name NAME]`"),
     Rule(Only("context list"), Always, "--addr --token --ca-file", IS_LOCAL),
     Rule(Only("doctor"), With("--local"), CONNECTION, IS_LOCAL),
     Rule(Only("alert apply"), With("--check"), CONNECTION, IS_LOCAL),

@@ -13,7 +13,7 @@ use crate::address::Address;
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Server addresses, tried in order [default: http://127.0.0.1:4650]
+    /// Server addresses, tried in order [default: those in the token, or http://127.0.0.1:4650]
     #[arg(long, global = true, env = "MINIJOB_ADDR", value_name = "URL,..", hide_env_values = true)]
     pub addr: Option<String>,
     /// Context to use from ~/.config/minijob/contexts.yml [default: the current context]
@@ -67,6 +67,12 @@ impl Global {
     #[must_use]
     pub fn addr(&self) -> Option<&str> {
         self.addr.as_deref().map(str::trim).filter(|text| !text.is_empty())
+    }
+
+    /// Returns the servers that `--token` names.
+    #[must_use]
+    pub fn token_cluster(&self) -> Option<proto::token::Cluster> {
+        proto::token::Cluster::of(self.token.as_deref()?.trim())
     }
 
     /// Returns the value of `--namespace`. An empty value counts as unset.

@@ -5,6 +5,7 @@ pub mod read;
 pub mod token;
 
 mod failure;
+mod pinned_ca;
 
 pub use failure::{is_transient, stream_error};
 pub use read::{fetch, send, with_servers};
@@ -33,6 +34,7 @@ use crate::address::Address;
 use crate::global::Global;
 use crate::output::Stderr;
 use failure::{CallError, Round, classify, root_cause, unknown_outcome};
+use pinned_ca::PinnedCa;
 use token::Token;
 
 /// A server that is up accepts a connection within one round trip.
@@ -77,6 +79,8 @@ pub struct Servers {
     token: Option<Token>,
     /// The CA against which TLS connections are verified.
     trust: Option<Credentials>,
+    /// The CA that the token names. It is used only without `trust`.
+    pinned_ca: Option<PinnedCa>,
     /// If set, both sides authenticate with the cluster key instead of the token and the CA.
     key_connector: Option<KeyConnector>,
     /// The name of the context that provided the addresses.
@@ -108,7 +112,7 @@ impl Interceptor for Bearer {
 
 impl Servers {
     /// Takes the addresses and the token from the first available source: flags and environment variables,
-    /// the selected context, a running `minijob dev`, or the defaults. A context's token is sent only to the
+    /// the selected context, the token, a running `minijob dev`, or the defaults. A context's token is sent only to the
     /// servers of that context.
     ///
     /// # Errors
@@ -123,7 +127,8 @@ impl Servers {
             return Self::from_parts(addresses, token, ca, Some(context.name.clone()), global.stale);
         }
         let dev = dev_server::read();
-        let addresses = match (given, &dev) {
+        let of_token = global.token_cluster().map(|cluster| cluster.addresses.join(","));
+        let addresses = match (given.or(of_token.as_deref()), &dev) {
             (Some(text), _) => Address::parse_list(text)?,
             (None, Some(server)) => Address::parse_list(&server.addr)?,
             (None, None) => vec![Address::default()],
@@ -146,10 +151,19 @@ impl Servers {
         Self { key_connector: Some(KeyConnector::new(Keys::new(secrets))), token: None, ..self }
     }
 
-    /// Returns the path of the token file, if the token was read from one.
+    /// Returns the path of the token file, if the token was read from one and is not from `token create`.
     #[must_use]
     pub fn token_file(&self) -> Option<&Path> {
-        self.token.as_ref()?.path.as_deref()
+        self.token.as_ref().filter(|token| token.cluster.is_none())?.path.as_deref()
+    }
+
+    pub fn addresses(&self) -> &[Address] {
+        &self.addresses
+    }
+
+    /// Returns the CA (PEM) that the token names, once a request has downloaded it.
+    pub fn downloaded_ca(&self) -> Option<&str> {
+        self.pinned_ca.as_ref()?.pem()
     }
 
     /// Returns the URL of the most recently used server.
@@ -158,7 +172,8 @@ impl Servers {
         self.order().first().map(|index| self.addresses[*index].url()).unwrap_or_default()
     }
 
-    /// Builds the client. It uses TLS if a CA file is given or is found next to a local server's token file.
+    /// Builds the client. It uses TLS if the token names a CA, or if a CA file is given or is found
+    /// next to a local server's token file.
     fn from_parts(
         addresses: Vec<Address>,
         token: Option<Token>,
@@ -170,17 +185,28 @@ impl Servers {
             Some(file) => Some(token::load_ca(file)?),
             None => token::ca_next_to(token.as_ref()),
         };
-        let addresses: Vec<Address> = match &trust {
-            Some(_) => addresses.into_iter().map(Address::prefer_tls).collect(),
-            None => addresses,
-        };
-        if let Some(address) = addresses.iter().find(|address| address.is_secure() && trust.is_none()) {
+        let cluster = token.as_ref().and_then(|token| token.cluster.clone());
+        let pinned_ca = cluster.map(|cluster| PinnedCa::new(cluster.fingerprint));
+
+        let has_ca = trust.is_some() || pinned_ca.is_some();
+        let addresses =
+            if has_ca { addresses.into_iter().map(Address::prefer_tls).collect() } else { addresses };
+        if let Some(address) = addresses.iter().find(|address| address.is_secure() && !has_ca) {
             let message = format!("no CA certificate to verify {}", address.url());
             let hint =
                 "set --ca-file, MINIJOB_CA_FILE or the context's `ca` to a copy of ca.pem from any server";
             return Err(Error::invalid(message).hint(hint));
         }
-        Ok(Self { addresses, token, trust, key_connector: None, context, stale, current: Mutex::new(None) })
+        Ok(Self {
+            addresses,
+            token,
+            trust,
+            pinned_ca,
+            key_connector: None,
+            context,
+            stale,
+            current: Mutex::new(None),
+        })
     }
 
     /// Sends a read request to each server in turn until one responds.
@@ -279,7 +305,7 @@ impl Servers {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let client = self.client(index).await.map_err(|error| CallError::Unreachable(root_cause(&error)))?;
+        let client = self.client(index).await.map_err(|error| CallError::Unreachable(root_cause(&*error)))?;
         let limit = REQUEST_TIMEOUT + wait;
         let result = match tokio::time::timeout(limit, call(client)).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
@@ -292,7 +318,7 @@ impl Servers {
         Err(result)
     }
 
-    async fn client(&self, index: usize) -> Result<Client, tonic::transport::Error> {
+    async fn client(&self, index: usize) -> Result<Client, tower::BoxError> {
         if let Some((_, client)) = self.lock().as_ref().filter(|(current, _)| *current == index) {
             return Ok(client.clone());
         }
@@ -302,10 +328,14 @@ impl Servers {
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-        let channel = match (&self.key_connector, self.trust.as_ref().filter(|_| address.is_secure())) {
-            (Some(keys), _) => connect_with_key(endpoint, keys, address).await?,
-            (None, Some(trust)) => connect_with_ca(endpoint, trust, address).await?,
-            (None, None) => endpoint.connect().await?,
+        let channel = match (&self.key_connector, &self.trust, &self.pinned_ca) {
+            (Some(keys), ..) => connect_with_key(endpoint, keys, address).await?,
+            (_, Some(trust), _) if address.is_secure() => connect_with_ca(endpoint, trust, address).await?,
+            (.., Some(pinned)) if address.is_secure() => {
+                let trust = pinned.credentials(address).await?;
+                connect_with_ca(endpoint, &trust, address).await?
+            }
+            _ => endpoint.connect().await?,
         };
         let bearer =
             Bearer { token: self.token.as_ref().map(|token| token.header.clone()), stale: self.stale };

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use pki::tls::{Credentials, Trust};
 use proto::error::Error;
+use proto::token::Cluster;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use super::dev_server::DevServer;
@@ -22,6 +23,7 @@ pub const SYSTEM_SERVER_DIR: &str = "/var/lib/minijob/server";
 #[derive(Clone)]
 pub struct Token {
     pub secret: String,
+    pub cluster: Option<Cluster>,
     /// A human-readable description of where the token came from.
     pub source: String,
     /// The token file of a local server, if the token was discovered there.
@@ -61,7 +63,8 @@ fn from_file(file: &Path) -> Result<Token, Error> {
     let text = read(file).ok_or_else(|| {
         Error::invalid(message).hint("check that the file exists, is not empty and is readable by this user")
     })?;
-    let invalid = |_| Error::invalid(format!("the token in {shown} contains invalid characters"));
+    let invalid =
+        |_| Error::invalid(format!("the token in {shown} contains invalid characters or is incomplete"));
     let token = new_token(&text, &shown).map_err(invalid)?;
     Ok(Token { path: Some(file.to_owned()), ..token })
 }
@@ -117,9 +120,24 @@ fn read(path: &Path) -> Option<String> {
 
 fn new_token(text: &str, source: &str) -> Result<Token, Error> {
     let invalid = |_| Error::invalid("the token contains invalid characters");
-    let mut header: MetadataValue<Ascii> = format!("Bearer {text}").parse().map_err(invalid)?;
+    let secret = proto::token::secret(text);
+    let cluster = Cluster::of(text);
+    if secret != text && cluster.is_none() {
+        return Err(
+            Error::invalid("the token is incomplete").hint("copy the whole line from `minijob token create`")
+        );
+    }
+
+    let mut header: MetadataValue<Ascii> = format!("Bearer {secret}").parse().map_err(invalid)?;
     header.set_sensitive(true);
-    Ok(Token { secret: text.into(), source: source.into(), discovered_file: None, path: None, header })
+    Ok(Token {
+        secret: secret.into(),
+        cluster,
+        source: source.into(),
+        discovered_file: None,
+        path: None,
+        header,
+    })
 }
 
 /// Applies the selected context. If that leaves no namespace selected, takes the one that the token is limited to.

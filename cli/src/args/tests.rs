@@ -151,6 +151,7 @@ token create t --role viewer    | CLUSTER --scope --ttl
 token list                      | READ
 token revoke t                  | CLUSTER
 token rotate t                  | CLUSTER --ttl --grace
+login                           | --json --addr --name
 whoami                          | READ
 server                          | DAEMON --name --listen --heartbeat --node-timeout --raft-heartbeat --raft-election-timeout --join --bootstrap-expect --snapshots-to --snapshots-every --snapshots-keep --key-file --tls-cert --tls-key
 server members                  | READ

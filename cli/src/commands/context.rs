@@ -14,7 +14,7 @@ Examples:
   minijob context use prod
   minijob -c lab status     Use another context for one command
 
-Contexts are defined in ~/.config/minijob/contexts.yml:
+`minijob login` adds a context to ~/.config/minijob/contexts.yml:
   prod:
     address: [10.0.0.1:4650, 10.0.0.2:4650]
     token_file: ~/.config/minijob/prod.token
@@ -77,7 +77,7 @@ fn list(contexts: &Contexts, global: &Global, out: &mut Out) -> Result<(), Failu
     }
     if all.is_empty() {
         out.line(&format!("no contexts are defined in {}", contexts::display_path()))?;
-        return out.line("add an entry for each cluster: `NAME: {address: 10.0.0.1:4650, token_file: FILE}`");
+        return out.line("add one with `minijob login`");
     }
     let rows = all.into_iter().map(|context| {
         let mark = if context.current { "*" } else { "" };
@@ -93,10 +93,13 @@ fn to_view(context: &Context, current: Option<&str>) -> ContextView {
         Credential::File(path) => Some(path.display().to_string()),
         Credential::None | Credential::Inline(_) => None,
     };
+    let url = |address: &Address| {
+        if context.ca.is_some() { address.clone().prefer_tls().url() } else { address.url() }
+    };
     ContextView {
         name: context.name.clone(),
         current: current == Some(context.name.as_str()),
-        addresses: context.addresses.iter().map(Address::url).collect(),
+        addresses: context.addresses.iter().map(url).collect(),
         namespace: context.namespace.clone(),
         token_file,
         ca: context.ca.as_ref().map(|path| path.display().to_string()),

@@ -75,9 +75,8 @@ const RECIPES: &[Recipe] = &[
         summary: "A wildcard certificate for routes, which lego renews through your DNS provider",
         files: files!("wildcard-tls": "renew.yml"),
         next_steps: &[
-            "# Set your domain, DNS provider and servers in wildcard-tls/renew.yml, and install lego on the nodes.",
+            "# Set your domain and DNS provider in wildcard-tls/renew.yml, and install lego on the nodes.",
             "minijob token create wildcard-tls --role deployer --scope default | minijob secret set minijob-token",
-            "minijob secret set minijob-ca=@ca.pem",
             "minijob secret set dns-token",
             "minijob run wildcard-tls/renew.yml",
             "minijob trigger wildcard-tls --wait",

@@ -21,6 +21,7 @@ mod history;
 mod ingress;
 mod init;
 mod join_token;
+mod login;
 mod logs;
 mod man;
 mod members;
@@ -136,7 +137,18 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
     ("Debugging", &["ui", "logs", "why", "top", "events", "audit", "alloc", "exec", "signal", "uptime"]),
     (
         "Cluster",
-        &["node", "rebalance", "join-token", "alert", "volume", "operator", "token", "whoami", "context"],
+        &[
+            "node",
+            "rebalance",
+            "join-token",
+            "alert",
+            "volume",
+            "operator",
+            "token",
+            "login",
+            "whoami",
+            "context",
+        ],
     ),
     ("Setup", &["dev", "up", "down", "doctor", "server", "agent", "supervise", "registrator"]),
     ("Other", &["completion", "man", "version"]),
@@ -230,6 +242,8 @@ pub enum Command {
     Operator(operator::Args),
     /// Create, list and revoke API tokens
     Token(token::Args),
+    /// Save a token as the current context
+    Login(login::Args),
     /// Show the name, role and scopes of the token in use
     Whoami(token::WhoamiArgs),
     /// Run a server, or list the cluster's servers
@@ -308,6 +322,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Node(args) => node::main(&args, &in_context()?),
         Command::Volume(args) => volume::main(&args, &in_context()?),
         Command::Token(args) => token::main(&args, &in_context()?),
+        Command::Login(args) => login::main(&args, global),
         Command::Whoami(_) => token::whoami(&in_context()?),
         Command::Operator(args) => operator::main(&args, &in_context()?),
         Command::Server(server::Args { command: Some(members::ServerCommand::Members), .. }) => {

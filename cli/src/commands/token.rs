@@ -120,6 +120,9 @@ async fn create(servers: &Servers, args: &Create, global: &Global) -> Result<Exi
         out.verbatim(&created.token)?;
         let text = format!("created token `{}`; store it now, because it cannot be shown again", args.name);
         Stderr::new(global).notice(&text);
+        if proto::token::Cluster::of(&created.token).is_some() {
+            Stderr::new(global).notice("paste it into `minijob login`, or set it as MINIJOB_TOKEN in CI");
+        }
         Ok(())
     })
 }

@@ -10,6 +10,7 @@ use proto::error::Error;
 
 use super::entry;
 use super::values;
+use crate::address::Address;
 use crate::global::{Context, Credential, Global};
 use crate::host::env_path;
 
@@ -55,13 +56,13 @@ impl Contexts {
 }
 
 /// Returns the global options with the selected context and its namespace applied. Changes nothing if an
-/// address is given without a context name.
+/// address, or a token with addresses, is given without a context name.
 ///
 /// # Errors
 /// `Kind::Invalid` if the file is invalid or the context does not exist.
 pub fn apply(global: &Global) -> Result<Global, Error> {
     let named = global.context.as_deref().filter(|name| !name.is_empty());
-    if named.is_none() && global.addr().is_some() {
+    if named.is_none() && (global.addr().is_some() || global.token_cluster().is_some()) {
         return Ok(global.clone());
     }
     let resolved_context = load()?.select(named)?.cloned();
@@ -189,6 +190,40 @@ pub fn add(name: &str, servers: &[String], token_file: &Path, ca: &Path) -> Resu
     replace(&path, &with_context(&existing, contexts.current.is_some(), name, servers, (token_file, ca)))
         .map_err(write_error)?;
     Ok(true)
+}
+
+/// Stores a token and its CA (PEM) as the current context. A second call for the same cluster replaces the token and
+/// the addresses.
+///
+/// # Errors
+/// `Kind::Conflict` if another cluster or a hand-written context has the name; `Kind::Refused` if a file cannot be written.
+pub fn save_login(name: &str, servers: &[String], token: &str, ca: &str) -> Result<(), Error> {
+    let path = path().ok_or_else(|| Error::refused("cannot save contexts: HOME is not set"))?;
+    let write_error =
+        |cause| Error::refused(format!("cannot save the context in {}: {cause}", path.display()));
+    let dir = path.with_file_name("logins").join(name);
+    let (token_file, ca_file) = (dir.join("token"), dir.join("ca.pem"));
+
+    if let Some(existing) = load()?.by_name.get(name) {
+        let text = super::file::read_text(&path).map_err(|cause| super::file::read_error(&path, &cause))?;
+        let line = |servers: &[String]| with_context("", true, name, servers, (&token_file, &ca_file));
+        let old_servers: Vec<String> = existing.addresses.iter().map(Address::host_and_port).collect();
+
+        let is_same_login = existing.token == Credential::File(token_file.clone())
+            && std::fs::read_to_string(&ca_file).is_ok_and(|old| old == ca);
+        if !is_same_login || (old_servers != servers && !text.contains(&line(&old_servers))) {
+            let message = format!("the context {} belongs to another cluster, or was edited", quote(name));
+            return Err(Error::conflict(message).hint("choose another name with --name"));
+        }
+        replace(&path, &text.replace(&line(&old_servers), &line(servers))).map_err(write_error)?;
+    }
+
+    std::fs::create_dir_all(&dir).map_err(write_error)?;
+    proto::fs::write_atomic(&token_file, format!("{token}\n").as_bytes(), 0o600).map_err(write_error)?;
+    proto::fs::write_atomic(&ca_file, ca.as_bytes(), 0o644).map_err(write_error)?;
+
+    add(name, servers, &token_file, &ca_file)?;
+    set_current(&load()?, name).map(drop)
 }
 
 /// Returns the file contents with a new context appended.

@@ -14,18 +14,15 @@ env:
   EMAIL: ops@example.com
   # Each provider reads its own variables: https://go-acme.github.io/lego/dns/
   LEGO_OPTIONS: --dns cloudflare
-  MINIJOB_ADDR: 10.0.0.1,10.0.0.2,10.0.0.3
 secrets:
   - {name: dns-token, env: CF_DNS_API_TOKEN}
   - {name: minijob-token, env: MINIJOB_TOKEN}
-  - {name: minijob-ca, file: ca.pem}
 
 command: /bin/sh
 args:
   - -ec
   - |
-    export MINIJOB_CA_FILE="$MINIJOB_SECRETS_DIR/ca.pem"
-    # A wrong address or token must not cost an order.
+    # A wrong token must not cost an order.
     minijob secret list >/dev/null
 
     trap 'rm -rf lego' EXIT

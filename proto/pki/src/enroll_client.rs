@@ -132,6 +132,15 @@ pub fn open_authority(secrets: &[Secret], sealed: &[u8]) -> Result<Ca, Error> {
     Ca::from_pem(&String::from_utf8_lossy(&text)).map_err(Error::Authority)
 }
 
+/// Returns the CA (PEM) that the server at `addr` claims to have. The caller must compare it with a fingerprint.
+///
+/// # Errors
+/// Fails if the server is unreachable, or its cluster has no CA yet.
+pub async fn unverified_ca(addr: &str) -> Result<String, Error> {
+    let get_ca = |mut client: Client| async move { client.get_ca(v1::GetCaRequest {}).await };
+    Ok(call(addr, &unverified(), get_ca).await?.trust)
+}
+
 /// Enrolls an agent through the server at `addr`, with the key of `pending`. The token is sent only to a server
 /// whose certificate is from the CA that the token pins.
 ///
@@ -143,8 +152,7 @@ pub async fn join(
     member: &Member,
     pending: &PendingIdentity,
 ) -> Result<(Identity, Trust), Error> {
-    let get_ca = |mut client: Client| async move { client.get_ca(v1::GetCaRequest {}).await };
-    let trust = call(addr, &unverified(), get_ca).await?.trust;
+    let trust = unverified_ca(addr).await?;
     if !token.pins(&trust) {
         return Err(Error::OtherCluster { addr: addr.to_owned() });
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use proto::key::base32;
-use proto::token::{TokenHash, hash};
+use proto::token::{TokenHash, ca_fingerprint, hash};
 
 use crate::proof::Secret;
 
@@ -25,13 +25,13 @@ impl JoinToken {
     /// Creates a token for the cluster whose members trust the CAs in `trust` (PEM).
     #[must_use]
     pub fn new(trust: &str, secret: &Secret) -> Self {
-        Self(format!("{PREFIX}{}-{}", pin(trust), &base32(secret)[..PART_CHARS]))
+        Self(format!("{PREFIX}{}-{}", ca_fingerprint(trust), &base32(secret)[..PART_CHARS]))
     }
 
     /// Returns whether the token was created for these CAs (PEM).
     #[must_use]
     pub fn pins(&self, trust: &str) -> bool {
-        self.0[PREFIX.len()..].starts_with(&pin(trust))
+        self.0[PREFIX.len()..].starts_with(&ca_fingerprint(trust))
     }
 
     #[must_use]
@@ -49,10 +49,6 @@ impl JoinToken {
     pub fn reveal(&self) -> &str {
         &self.0
     }
-}
-
-fn pin(trust: &str) -> String {
-    base32(&hash(trust.as_bytes()))[..PART_CHARS].to_owned()
 }
 
 impl FromStr for JoinToken {

@@ -31,7 +31,7 @@ pub struct TokenView {
 /// A token that was just created or rotated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewToken {
-    /// The secret. It cannot be read again.
+    /// The secret, followed by the addresses and the CA's fingerprint if the cluster uses TLS. It cannot be read again.
     pub token: String,
     #[serde(flatten)]
     pub view: TokenView,

@@ -52,6 +52,7 @@ impl Credential {
         let parts = value.as_bytes().split_at_checked(7);
         let parts = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"bearer "));
         let presented = parts.map(|(_, token)| token.trim_ascii()).unwrap_or_default();
+        let presented = str::from_utf8(presented).map_or(presented, |text| token::secret(text).as_bytes());
         let (hash, has_prefix) = (token::hash(presented), presented.starts_with(token::PREFIX.as_bytes()));
         Ok(Self::from_hash(context, hash, has_prefix, source))
     }

@@ -93,7 +93,7 @@ fn recipe_orders_and_renews_a_wildcard_certificate() {
     cluster.shell(&format!(
         r#"chmod 755 provider
            steps=$(minijob init wildcard-tls | grep '^  minijob')
-           sed -i "s|cloudflare|{options}|; s|10.0.0.1,.*|$MINIJOB_ADDR|" wildcard-tls/renew.yml
+           sed -i "s|cloudflare|{options}|" wildcard-tls/renew.yml
            echo unused | sh -ec "$steps" || {{ minijob logs wildcard-tls >&2; exit 1; }}"#
     ));
 

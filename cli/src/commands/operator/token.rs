@@ -58,7 +58,7 @@ pub(super) fn main(command: &TokenCommand, global: &Global) -> Result<Exit, Fail
         servers = servers.with_cluster_keys(&keys.map_err(|error| Error::refused(error.to_string()))?);
     }
     let path = wanted.clone().or(current_file).ok_or_else(|| {
-        let message = "cannot choose a file for the new token: the current token does not come from a file";
+        let message = "cannot choose a file for the new token: the current token does not come from a file of the token `admin`";
         Error::invalid(message).hint("pass --out FILE, or `--out -` to print it")
     })?;
     let (secret, to_stdout, staged) = (token::generate(None), path.as_os_str() == "-", staging_path(&path));

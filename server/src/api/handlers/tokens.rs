@@ -36,7 +36,7 @@ impl Handler for CreateToken {
         let name = spec.name.clone();
         let hash = token::hash(secret.as_bytes());
         cluster.write(caller, request, Kind::CreateToken { hash, spec }).await?;
-        Ok(NewToken { token: secret, view: find(cluster, &name)? })
+        Ok(NewToken { token: with_cluster(cluster, secret), view: find(cluster, &name)? })
     }
 }
 
@@ -69,8 +69,18 @@ impl Handler for RotateToken {
         }
         let hash = token::hash(secret.as_bytes());
         cluster.write(caller, request, Kind::RotateToken { hash, spec, grace }).await?;
-        Ok(NewToken { token: secret, view: find(cluster, &name)? })
+        Ok(NewToken { token: with_cluster(cluster, secret), view: find(cluster, &name)? })
     }
+}
+
+/// Adds what a client on another host needs to connect. A server without a CA accepts only local clients.
+fn with_cluster(cluster: &Cluster, secret: String) -> String {
+    let state = cluster.snapshot();
+    let Some(authority) = &state.credentials.authority else { return secret };
+
+    let mut addresses: Vec<String> = cluster.raft().members().into_iter().map(|it| it.member.addr).collect();
+    addresses.sort();
+    token::Cluster { addresses, fingerprint: token::ca_fingerprint(&authority.trust) }.append_to(&secret)
 }
 
 fn check(TokenSpec { name, role, scopes, ttl }: &TokenSpec, secret: &str) -> Result<(), String> {

@@ -103,7 +103,9 @@ pub(in crate::api) async fn login(
 ) -> Result<Response, HttpError> {
     let (source, (request, body)) = (access::source(&request), request.into_parts());
     let (hash, has_prefix) = match read_json(body).await? {
-        Proof::Token(text) => (token::hash(text.trim().as_bytes()), text.trim().starts_with(token::PREFIX)),
+        Proof::Token(text) => {
+            (token::hash(token::secret(text.trim()).as_bytes()), text.trim().starts_with(token::PREFIX))
+        }
         Proof::Code(code) => {
             let issued = redeem_at_issuer(&context, code, source).await?;
             (issued.hash.ok_or_else(invalid_code)?, issued.has_prefix)
