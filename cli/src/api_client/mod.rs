@@ -55,6 +55,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the answer to a ping before the client tries the next server.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Exceeds the HTTP/2 windows of all streams together, so that a stream without a reader blocks no other one.
+const CONNECTION_WINDOW: u32 = 1 << 30;
+
 /// A connection to one server that authenticates each request.
 pub type Client = InterceptedService<Channel, Bearer>;
 
@@ -326,6 +329,7 @@ impl Servers {
         let endpoint = Endpoint::from_shared(format!("http://{}", address.host_and_port()))?
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
+            .initial_connection_window_size(CONNECTION_WINDOW)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT);
         let channel = match (&self.key_connector, &self.trust, &self.pinned_ca) {

@@ -41,6 +41,7 @@ logs j                          | JOB --follow --tail --since --stderr --timesta
 logs j --grep x                 | JOB --follow --tail --since --stderr --timestamps --all --run --until --ignore-case --node
 exec j -- c                     | JOB --interactive --tty --user --new
 exec j --new                    | JOB --interactive --tty --user --writable --entrypoint --node --yes
+port-forward j 80               | JOB
 signal j --signal HUP           | JOB
 service list                    | JOB --stale
 service set j                   | JOB --tag --meta

@@ -21,9 +21,9 @@ use crate::output::Stderr;
 use crate::output::terminal::{self, RawMode};
 
 /// Maximum bytes of standard input per message. This is the servers' limit.
-const INPUT_CHUNK_BYTES: usize = 64 << 10;
+pub(super) const INPUT_CHUNK_BYTES: usize = 64 << 10;
 /// Capacity of the message queues. A full queue blocks its sender.
-const QUEUE_MESSAGES: usize = 4;
+pub(super) const QUEUE_MESSAGES: usize = 4;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -156,7 +156,7 @@ fn start(args: &Args, TaskName { namespace, alloc, task }: TaskName) -> v1::Exec
         stdin: args.interactive,
         terminal,
     };
-    v1::ExecStart { namespace, alloc, task, command: Some(command), one_off: None, archive: None }
+    v1::ExecStart { namespace, alloc, task, command: Some(command), ..v1::ExecStart::default() }
 }
 
 /// Opens the stream of a one-off task. At a terminal, it asks for the confirmation that a fenced group needs.
@@ -194,8 +194,8 @@ async fn next(output: &mut Output) -> Result<Option<exec_output::Kind>, Error> {
     Ok(received.map_err(|status| stream_error(&status))?.kind)
 }
 
-type Input = mpsc::Sender<v1::ExecRequest>;
-type Output = Pin<Box<dyn Stream<Item = Result<v1::ExecOutput, Status>> + Send>>;
+pub(super) type Input = mpsc::Sender<v1::ExecRequest>;
+pub(super) type Output = Pin<Box<dyn Stream<Item = Result<v1::ExecOutput, Status>> + Send>>;
 
 /// Opens the exec stream. A request without a definite response is not retried, because the command may already have
 /// started and must not run twice.
@@ -260,7 +260,7 @@ fn read_stdin(input: Input) -> Result<(), Error> {
     thread.map(drop).map_err(spawn_error)
 }
 
-fn message(kind: exec_input::Kind) -> v1::ExecRequest {
+pub(super) fn message(kind: exec_input::Kind) -> v1::ExecRequest {
     let input = v1::ExecInput { kind: Some(kind) };
     v1::ExecRequest { kind: Some(exec_request::Kind::Input(input)) }
 }

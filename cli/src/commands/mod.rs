@@ -28,6 +28,7 @@ mod members;
 mod node;
 mod operator;
 mod plan;
+mod port_forward;
 mod prompt;
 mod rebalance;
 mod registrator;
@@ -134,7 +135,10 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
     ("Job files", &["init", "validate", "plan", "convert", "export", "schema"]),
-    ("Debugging", &["ui", "logs", "why", "top", "events", "audit", "alloc", "exec", "signal", "uptime"]),
+    (
+        "Debugging",
+        &["ui", "logs", "why", "top", "events", "audit", "alloc", "exec", "port-forward", "signal", "uptime"],
+    ),
     (
         "Cluster",
         &[
@@ -180,6 +184,8 @@ pub enum Command {
     Logs(logs::Args),
     /// Run a command in a running task
     Exec(exec::Args),
+    /// Reach a service through a local port
+    PortForward(port_forward::Args),
     /// Send a signal to a running task
     Signal(signal::Args),
     /// List service names, or set extra tags on a task's service
@@ -292,6 +298,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Ui(args) => ui::main(&args, &in_context()?),
         Command::Logs(args) => logs::main(&args, &in_context()?),
         Command::Exec(args) => exec::main(&args, &in_context()?),
+        Command::PortForward(args) => port_forward::main(&args, &in_context()?),
         Command::Signal(args) => signal::main(&args, &in_context()?),
         Command::Ingress(args) => ingress::main(&args, &in_context()?),
         Command::Service(args) => service::main(&args, &in_context()?),

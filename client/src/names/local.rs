@@ -97,6 +97,22 @@ impl LocalAllocs {
         });
     }
 
+    pub fn get(&self, id: AllocId) -> Option<Arc<Description>> {
+        self.table.borrow().allocs.get(&id)?.clone()
+    }
+
+    /// Returns once a running allocation no longer claims to be the primary.
+    pub async fn demoted(&self, id: AllocId) {
+        let is_demoted = |table: &Table| {
+            table
+                .allocs
+                .get(&id)
+                .and_then(Option::as_ref)
+                .is_some_and(|it| !it.alloc.status().claims_primary())
+        };
+        self.table.subscribe().wait_for(is_demoted).await.ok();
+    }
+
     pub(super) fn ids(&self) -> Vec<AllocId> {
         self.table.borrow().allocs.keys().copied().collect()
     }

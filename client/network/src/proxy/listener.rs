@@ -30,7 +30,7 @@ thread_local! {
 
 /// Returns whether the other end of `socket` is outside all of `own`, which are paths of cgroups.
 /// Without a readable path, as under an agent that is not root, no socket counts as foreign.
-pub(super) fn is_foreign(socket: &TcpStream, own: &[String]) -> bool {
+pub fn is_foreign(socket: &TcpStream, own: &[String]) -> bool {
     if own.is_empty() {
         return false;
     }

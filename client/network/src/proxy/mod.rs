@@ -2,7 +2,7 @@
 
 mod destination;
 pub(crate) mod limits;
-mod listener;
+pub mod listener;
 mod source;
 mod stream;
 #[cfg(test)]

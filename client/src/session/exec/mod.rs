@@ -2,6 +2,7 @@
 //! heartbeat.
 
 mod one_off;
+mod port_forward;
 mod volumes;
 
 use std::os::fd::OwnedFd;
@@ -100,6 +101,9 @@ async fn run(
     down: &mut Streaming<ExecInput>,
     up: &OutputSender,
 ) -> Result<exec_end::Kind, exec_end::Kind> {
+    if let Some(port) = request.forward {
+        return port_forward::run(&ops.tasks.local_allocs, AllocId(request.alloc_id), port, down, up).await;
+    }
     if let Some(volume_request) = request.volumes {
         return volumes::run(ops, volume_request, down, up).await;
     }

@@ -33,15 +33,17 @@ pub(super) async fn run(
     let Some(exec_request::Kind::Start(start)) = first.and_then(|first| first.kind) else {
         return Err(Error::invalid("the first message must specify the command").into());
     };
-    let v1::ExecStart { namespace, alloc, task, command, one_off, archive } = start;
+    let v1::ExecStart { namespace, alloc, task, command, one_off, archive, forward } = start;
     let query = TaskQuery { namespace, alloc, task };
     let command = command.unwrap_or_default();
-    let ExecChannels { input, output } = match archive {
-        Some(options) => handlers::archive(call, &query.namespace, &query.alloc, options).await?,
-        None => handlers::exec(call, &query, command, one_off).await?,
+    let needs_explicit_end = forward.is_some();
+    let ExecChannels { input, output } = match (archive, forward) {
+        (Some(options), _) => handlers::archive(call, &query.namespace, &query.alloc, options).await?,
+        (None, Some(options)) => handlers::port_forward(call, &query, options).await?,
+        (None, None) => handlers::exec(call, &query, command, one_off).await?,
     };
     let cancel = CancellationToken::new();
-    tokio::spawn(cancel.clone().run_until_cancelled_owned(forward_input(inbound, input)));
+    tokio::spawn(cancel.clone().run_until_cancelled_owned(forward_input(inbound, input, needs_explicit_end)));
     Ok(output_stream(output, cancel.drop_guard()))
 }
 
@@ -56,12 +58,13 @@ fn output_stream(
 }
 
 /// Forwards the client's input. If the client half-closes its stream, this closes the command's standard
-/// input, and the output continues.
-async fn forward_input(mut inbound: Streaming<v1::ExecRequest>, input: Input) {
+/// input, and the output continues. A canceled call can look the same, so with `needs_explicit_end` it is a hangup.
+async fn forward_input(mut inbound: Streaming<v1::ExecRequest>, input: Input, needs_explicit_end: bool) {
     loop {
         let message = match inbound.message().await {
             Ok(Some(v1::ExecRequest { kind: Some(exec_request::Kind::Input(message)) })) => message,
             Ok(Some(_)) => continue,
+            Ok(None) if needs_explicit_end => return,
             Ok(None) => {
                 let kind = Some(exec_input::Kind::StdinEnd(v1::StdinEnd {}));
                 input.send(Ok(v1::ExecInput { kind })).await.ok();

@@ -80,7 +80,7 @@ fn find_group<'s>(
 }
 
 /// Returns `requested` if it exists. If it is empty, returns the only entry, or the only one that `is_default`.
-fn choose<T>(
+pub(super) fn choose<T>(
     noun: &str,
     requested: &str,
     owner: &str,

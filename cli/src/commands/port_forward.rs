@@ -1,0 +1,179 @@
+//! `minijob port-forward`: leads a local port to a service. Each connection is an exec stream of its own, for which the
+//! servers select a copy.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use proto::error::{Error, Kind, io_message};
+use proto::wire::v1::{self, exec_end, exec_input, exec_output, exec_request};
+use rustix::net::sockopt::set_socket_linger;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::exec::{INPUT_CHUNK_BYTES, Input, Output, QUEUE_MESSAGES, message};
+use super::target::{self, TaskName};
+use crate::api_client::{self, Client, Servers, with_servers};
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::{Out, Stderr};
+
+/// Further connections wait in the listener's backlog.
+const MAX_CONNECTIONS: usize = 100;
+
+const EXAMPLES: &str = "\
+Examples:
+  minijob port-forward db 5432           Then run `psql -h localhost`
+  minijob port-forward prod/db 15432:5432
+  minijob port-forward shop/admin 0:80   Choose a free local port
+  minijob port-forward db.1 5432         Reach one copy, whatever its health
+
+Each new connection goes to a healthy copy, or to the primary of a database.
+The port is open on 127.0.0.1, for all users of this machine, until Ctrl-C.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Job, service (shop/api) or allocation (db.1)
+    #[arg(value_name = "JOB[/SERVICE]")]
+    target: String,
+    /// Port under the service's name, after the local port if that differs
+    #[arg(value_name = "[LOCAL:]PORT", value_parser = parse_ports)]
+    ports: (u16, u16),
+}
+
+fn parse_ports(text: &str) -> Result<(u16, u16), &'static str> {
+    let (local, remote) = text.split_once(':').unwrap_or((text, text));
+    match (local.parse(), remote.parse()) {
+        (Ok(local), Ok(remote @ 1..)) => Ok((local, remote)),
+        _ => Err("write a port such as 5432, or a local port and a port such as 15432:5432"),
+    }
+}
+
+/// Runs until it is interrupted, or until the token is no longer valid.
+pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    let (local_port, port) = args.ports;
+    with_servers(global, async |servers| {
+        let (listener, address) = listen(local_port).await.map_err(|cause| {
+            Error::refused(format!("cannot listen on local port {local_port}: {}", io_message(&cause)))
+                .hint(format!("write `LOCAL:{port}` for another local port, or `0:{port}` for a free one"))
+        })?;
+
+        let (TaskName { namespace, alloc, .. }, group) =
+            target::find_group(&servers, global, &args.target, None).await?;
+        let forward = Some(v1::ForwardOptions { group, port: port.into() });
+        let start = v1::ExecStart { namespace, alloc, forward, ..v1::ExecStart::default() };
+
+        // A wrong name or port is reported now, and not as a reset connection in another program.
+        drop(connect(&servers, &start).await?);
+        let summary = format!("forwarding {address} to {}:{port}; press Ctrl-C to stop", args.target);
+        Out::new(global).report(&serde_json::json!({"address": address}), &summary)?;
+
+        Err(serve(listener, &servers, &start, Stderr::new(global)).await.into())
+    })
+}
+
+async fn listen(port: u16) -> std::io::Result<(TcpListener, SocketAddr)> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+    let address = listener.local_addr()?;
+    Ok((listener, address))
+}
+
+async fn serve(listener: TcpListener, servers: &Servers, start: &v1::ExecStart, stderr: Stderr) -> Error {
+    let mut connections = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok((socket, _)) => connections.push(forward(socket, servers, start)),
+                Err(cause) if cause.kind() == std::io::ErrorKind::ConnectionAborted => {}
+                Err(cause) => return local_error(cause),
+            },
+            Some(result) = connections.next() => match result {
+                Ok(()) => {}
+                Err(error) if error.kind.is_denial() => return error,
+                Err(error) => stderr.notice(&format!("connection closed: {}", error.message)),
+            },
+        }
+    }
+}
+
+async fn forward(mut socket: TcpStream, servers: &Servers, start: &v1::ExecStart) -> Result<(), Error> {
+    // Until both directions have ended, a close is a reset, so that a truncated stream never looks complete.
+    set_socket_linger(&socket, Some(Duration::ZERO)).ok();
+    socket.set_nodelay(true).map_err(local_error)?;
+
+    let (input, output) = connect(servers, start).await?;
+    let (reader, writer) = socket.split();
+    tokio::try_join!(to_service(reader, &input), to_client(output, writer))?;
+
+    set_socket_linger(&socket, None).ok();
+    Ok(())
+}
+
+/// Returns once the service has accepted the connection. Unlike a command, this is safe to retry.
+async fn connect(servers: &Servers, start: &v1::ExecStart) -> Result<(Input, Output), Error> {
+    let call = |client: Client| async move {
+        let first = v1::ExecRequest { kind: Some(exec_request::Kind::Start(start.clone())) };
+        let (input, queue) = mpsc::channel(QUEUE_MESSAGES);
+        let requests = tokio_stream::once(first).chain(ReceiverStream::new(queue));
+        Ok(api_client::streams(client).exec(requests).await?.map(|output| (input, output.boxed())))
+    };
+
+    let (input, mut output) = servers.call(call).await?;
+    next(&mut output).await?;
+    Ok((input, output))
+}
+
+/// Returns the next message, or the failure that it reports.
+async fn next(output: &mut Output) -> Result<Option<exec_output::Kind>, Error> {
+    let received =
+        output.next().await.ok_or_else(|| Error::unavailable("the server or the node has disconnected"))?;
+    let kind = received.map_err(|status| api_client::stream_error(&status))?.kind;
+
+    let error = match kind {
+        Some(exec_output::Kind::End(v1::ExecEnd { kind: Some(exec_end::Kind::Aborted(error)) })) => error,
+        Some(exec_output::Kind::End(v1::ExecEnd { kind: Some(exec_end::Kind::NotStarted(it)) })) => {
+            it.error.unwrap_or_default()
+        }
+        other => return Ok(other),
+    };
+    Err(Error::new(Kind::Refused, error.message).hint(error.hint))
+}
+
+async fn to_service(mut client: ReadHalf<'_>, input: &Input) -> Result<(), Error> {
+    loop {
+        let mut bytes = BytesMut::with_capacity(INPUT_CHUNK_BYTES);
+        let is_last = client.read_buf(&mut bytes).await.map_err(local_error)? == 0;
+        let kind = if is_last {
+            exec_input::Kind::StdinEnd(v1::StdinEnd {})
+        } else {
+            exec_input::Kind::Stdin(bytes.freeze())
+        };
+
+        // If the stream has ended, its output says why.
+        if input.send(message(kind)).await.is_err() || is_last {
+            return Ok(());
+        }
+    }
+}
+
+async fn to_client(mut output: Output, mut client: WriteHalf<'_>) -> Result<(), Error> {
+    loop {
+        match next(&mut output).await? {
+            // The client may have closed its socket already.
+            Some(exec_output::Kind::Stdout(bytes)) if bytes.is_empty() => drop(client.shutdown().await),
+            Some(exec_output::Kind::Stdout(bytes)) => client.write_all(&bytes).await.map_err(local_error)?,
+            Some(exec_output::Kind::End(_)) => return Ok(()),
+            _ => {}
+        }
+    }
+}
+
+fn local_error(cause: std::io::Error) -> Error {
+    Error::refused(format!("the local connection failed: {}", io_message(&cause)))
+}
