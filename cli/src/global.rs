@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 use proto::ids::JobKey;
-use proto::model::DEFAULT_NAMESPACE;
+use proto::model::{DEFAULT_NAMESPACE, SecretRef};
 use proto::names;
 
 use crate::address::Address;
@@ -94,6 +94,13 @@ impl Global {
     pub fn key(&self, text: &str) -> JobKey {
         let (namespace, name) = self.qualify(text);
         JobKey::new(namespace, name)
+    }
+
+    /// Like [`Self::key`], but also accepts `DB_PASSWORD` for `db-password`.
+    #[must_use]
+    pub fn secret_key(&self, text: &str) -> JobKey {
+        let (namespace, name) = self.qualify(text);
+        JobKey::new(namespace, SecretRef::normalize_name(name))
     }
 
     /// Returns the namespace and the name by which a list is filtered. An empty string matches everything.

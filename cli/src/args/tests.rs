@@ -54,6 +54,7 @@ secret set s --generate         | JOB FOLLOW
 registry login r --username=u   | JOB
 registry logout r               | JOB
 registry list                   | JOB --stale
+secret import f                 | JOB FOLLOW
 secret list                     | JOB --stale
 secret history s                | JOB --stale
 secret get s                    | JOB --stale --version

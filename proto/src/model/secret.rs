@@ -28,6 +28,24 @@ impl SecretRef {
     /// The image decides which users a container has, so all of them can read a secret by default.
     pub const CONTAINER_MODE: u32 = 0o444;
 
+    /// Returns the reference that passes a secret as the variable `env`, such as `db-password` as `DB_PASSWORD`.
+    #[must_use]
+    pub fn for_variable(env: &str) -> Self {
+        Self {
+            name: Self::normalize_name(env),
+            env: Some(env.to_owned()),
+            file: None,
+            mode: None,
+            owner: None,
+        }
+    }
+
+    /// Returns the name of a secret that is spelled like a variable. The result can still be invalid.
+    #[must_use]
+    pub fn normalize_name(text: &str) -> String {
+        text.trim_matches('_').to_ascii_lowercase().replace('_', "-")
+    }
+
     /// Returns the absolute path of the file in a container.
     #[must_use]
     pub fn container_path(&self) -> Option<String> {

@@ -41,6 +41,14 @@ pub(super) fn parse_env_file(text: &str, env: &Environment) -> Result<BTreeMap<S
     add_env_file(text, env, &mut variables).map(|()| variables)
 }
 
+/// Returns the variables that Compose reads from an environment file in an empty environment.
+///
+/// # Errors
+/// Returns a message with the line number, and without any value.
+pub fn read_env_file(text: &str) -> Result<BTreeMap<String, String>, String> {
+    parse_env_file(text, &Environment::default())
+}
+
 /// Like [`parse_env_file`], but the file can use and override the `variables` of earlier files.
 pub(super) fn add_env_file(
     text: &str,

@@ -46,6 +46,7 @@ mod variables;
 mod volumes;
 
 use environment::Environment;
+pub use environment::read_env_file;
 pub use info::{LocalPath, ProjectInfo};
 use jobspec::yaml::{Inputs, Node, Value};
 pub use options::{EnvFile, Options};

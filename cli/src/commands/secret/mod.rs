@@ -1,5 +1,6 @@
 //! `minijob secret`: sets, lists, reads and removes secrets.
 
+mod env_file;
 mod set;
 
 use proto::api::secrets::{GetSecret, ListSecrets, RemoveSecret, SecretHistory};
@@ -17,12 +18,13 @@ const EXAMPLES: &str = "\
 Examples:
   minijob secret set db-password                   Type the value
   minijob secret set shop/tls-key --from-file key  Set it in namespace shop
+  minijob secret import .env                       Set one for each variable
   minijob secret list                              Show which jobs use each one
   minijob secret history db-password               List its versions
   minijob secret get db-password --version 2       Print a value (admin only)
   minijob secret rm db-password                    Remove an unused secret
 
-A job receives a secret with `secrets: [{name: db-password, env: DB_PASSWORD}]`.";
+A job receives db-password as a variable with `secrets: [DB_PASSWORD]`.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -35,6 +37,8 @@ pub struct Args {
 pub enum SecretCommand {
     /// Set secrets and deploy the jobs that use them
     Set(set::Args),
+    /// Set a secret for each variable of a .env file
+    Import(env_file::Args),
     /// List secrets and the jobs that use them
     List,
     /// List the versions of a secret
@@ -62,16 +66,19 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         SecretCommand::Set(args) => {
             with_servers(global, async |servers| set::main(&servers, args, global).await)
         }
+        SecretCommand::Import(args) => {
+            with_servers(global, async |servers| env_file::main(&servers, args, global).await)
+        }
         SecretCommand::List => {
             let namespace = global.namespace().unwrap_or_default().to_owned();
             api_client::fetch(global, &ListSecrets { namespace })?.print(global, show)
         }
         SecretCommand::History { secret } => {
-            let JobKey { namespace, name } = global.key(secret);
+            let JobKey { namespace, name } = global.secret_key(secret);
             api_client::fetch(global, &SecretHistory { name, namespace })?.print(global, show)
         }
-        SecretCommand::Get { secret, version } => get(global.key(secret), *version, global),
-        SecretCommand::Rm { secret } => remove(global.key(secret), global),
+        SecretCommand::Get { secret, version } => get(global.secret_key(secret), *version, global),
+        SecretCommand::Rm { secret } => remove(global.secret_key(secret), global),
     }
 }
 

@@ -63,7 +63,18 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
         check_new(servers, &namespace, &values).await?;
     }
 
-    let results = servers.send(&SetSecrets::from_bytes(namespace, &values, args.no_rollback)).await?;
+    store(servers, SetSecrets::from_bytes(namespace, &values, args.no_rollback), &args.follow, global).await
+}
+
+/// Sends the values, and follows the jobs that they deploy.
+pub(super) async fn store(
+    servers: &Servers,
+    request: SetSecrets,
+    follow: &FollowArgs,
+    global: &Global,
+) -> Result<Exit, Failure> {
+    let results = servers.send(&request).await?;
+    let stderr = Stderr::new(global);
     let mut out = Out::new(global);
     let (mut deployments, mut skipped) = (BTreeMap::new(), BTreeMap::new());
     let mut prerequisites = BTreeMap::new();
@@ -100,7 +111,7 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
         Submitted::new(key, written)
     });
     let submitted: Vec<_> = prerequisites.into_values().chain(submitted).collect();
-    let exit = args.follow.follow_all(servers, &submitted, global).await?;
+    let exit = follow.follow_all(servers, &submitted, global).await?;
     Ok(if exit == Exit::SUCCESS && !skipped.is_empty() { Exit::FAILED } else { exit })
 }
 
@@ -148,7 +159,7 @@ fn sources<'a>(args: &'a Args, global: &Global) -> Result<Vec<(JobKey, Option<&'
                 return invalid(&message, &hint);
             }
         };
-        let key = global.key(name);
+        let key = global.secret_key(name);
         if sources.iter().any(|(earlier, _)| *earlier == key) {
             return invalid(&format!("secret `{name}` is named twice"), "name each secret once");
         }

@@ -151,13 +151,26 @@ pub(super) fn mounts() -> Syntax<Vec<Mount>> {
 }
 
 pub(super) fn secrets() -> Syntax<Vec<SecretRef>> {
-    sections(&SECRET_KEYS, SECRETS_HINT, || SecretRef {
-        name: String::new(),
-        env: None,
-        file: None,
-        mode: None,
-        owner: None,
+    let decode =
+        |reader: &mut Reader<'_>, node: &Node, key: &str| Some(list(reader, node, key, SECRETS_HINT, secret));
+    Syntax::new(Text.or(Section(Level::Secret)).list(), decode, |out, key, secrets| {
+        out.list_of(key, secrets, |out, it| out.nested_item(|out| SECRET_KEYS.print(out, it, &NO_SECRET)));
     })
+}
+
+const NO_SECRET: SecretRef =
+    SecretRef { name: String::new(), env: None, file: None, mode: None, owner: None };
+
+fn secret(reader: &mut Reader<'_>, node: &Node) -> Option<SecretRef> {
+    match &node.value {
+        // Compose reads a lowercase name here as a file, so such a name must say what it means.
+        Value::Text { text, .. } if text.contains(char::is_uppercase) => Some(SecretRef::for_variable(text)),
+        Value::Map(_) => {
+            let table = Table::read(reader, node, &[Level::Secret], "secrets");
+            Some(SECRET_KEYS.decode(reader, &table, NO_SECRET))
+        }
+        _ => reader.expected(node, "secrets", "a variable such as `DB_PASSWORD`, or a mapping", SECRETS_HINT),
+    }
 }
 
 pub(super) fn files() -> Syntax<Vec<TaskFile>> {

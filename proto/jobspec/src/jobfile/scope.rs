@@ -141,6 +141,16 @@ impl Scope<'_> {
             }
             // Node attributes are only known on the node.
             "attr" if is_key(member) => return,
+            _ if name.starts_with(char::is_uppercase)
+                && !name.contains(['.', ':'])
+                && !name.starts_with("MINIJOB_") =>
+            {
+                let hint = format!(
+                    "for a secret, run `minijob secret import .env` and write `secrets: [{name}]`, which sets the variable; \
+                     to keep it as literal text, write `${written}`"
+                );
+                (format!("unknown variable {}", quote(&written)), hint)
+            }
             _ => {
                 let near = nearest(name, BUILT_IN_NAMES.into_iter()).map(|word| format!("${{{word}}}"));
                 let literal = || format!("to keep it as literal text, write `${written}`");
