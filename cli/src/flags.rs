@@ -71,6 +71,7 @@ const RULES: &[Rule] = &[
                down, doctor, context *, completion, man, version, volume rm, alert, alert list, alert history, \
                alert status, alert export, alert add *, alert apply, alert remove, alert test, alert ack, alert heartbeat"),
         Always, "--namespace", "has no effect, because this command is not limited to a namespace"),
+    Rule(Only("namespace rm"), Always, "--namespace", "has no effect, because the argument names the namespace"),
     Rule(Only("ui"), Without("job"), "--namespace", "applies only to a job: `minijob ui JOB`"),
     Rule(Only("completion, man, volume export"), Always, "--json", "has no effect, because this command cannot print JSON"),
     Rule(Only("supervise"), With("--raw"), "--json", "cannot be used with `--raw`"),

@@ -113,7 +113,7 @@ impl Caller {
     /// `forbidden`, naming the missing permission or scope.
     pub fn require_namespace(&self, capability: Capability, namespace: &str) -> Result<(), Error> {
         self.require(capability)?;
-        let is_whole = |scope: &Scope| scope.namespace == namespace && scope.jobs.is_none();
+        let is_whole = |scope: &Scope| scope.has_namespace(namespace) && scope.jobs.is_none();
         if !self.is_scoped() || self.scopes.iter().any(is_whole) {
             return Ok(());
         }
@@ -169,7 +169,7 @@ impl Caller {
     /// Returns whether the caller's scope includes all or part of a namespace.
     #[must_use]
     pub fn can_see_namespace(&self, namespace: &str) -> bool {
-        !self.is_scoped() || self.scopes.iter().any(|scope| scope.namespace == namespace)
+        !self.is_scoped() || self.scopes.iter().any(|scope| scope.has_namespace(namespace))
     }
 
     /// Returns a `forbidden` error. `permission` completes the sentence "the token lacks the permission".

@@ -59,6 +59,7 @@ secret list                     | JOB --stale
 secret history s                | JOB --stale
 secret get s                    | JOB --stale --version
 secret rm s                     | JOB
+namespace rm n                  | CLUSTER --yes
 stop j                          | JOB --purge --if-exists --wait
 start j                         | JOB FOLLOW
 restart j                       | JOB FOLLOW --at-once --pull

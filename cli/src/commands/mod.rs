@@ -25,6 +25,7 @@ mod login;
 mod logs;
 mod man;
 mod members;
+mod namespace;
 mod node;
 mod operator;
 mod plan;
@@ -131,6 +132,7 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
             "ingress",
             "secret",
             "registry",
+            "namespace",
         ],
     ),
     ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
@@ -196,6 +198,8 @@ pub enum Command {
     Secret(secret::Args),
     /// Manage the logins to container registries
     Registry(registry::Args),
+    /// Remove a namespace with its jobs and data
+    Namespace(namespace::Args),
     /// Stop jobs
     Stop(stop::Args),
     /// Start a stopped job
@@ -304,6 +308,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Service(args) => service::main(&args, &in_context()?),
         Command::Registry(args) => registry::main(&args, &in_context()?),
         Command::Secret(args) => secret::main(&args, &in_context()?),
+        Command::Namespace(args) => namespace::main(&args, &in_context()?),
         Command::Stop(args) => stop::main(&args, &in_context()?),
         Command::Start(args) => start::main(&args, &in_context()?),
         Command::Restart(args) => restart::main(&args, &in_context()?),

@@ -19,6 +19,7 @@ Examples:
   minijob token create ann --role operator
   minijob token create ci --role deployer --scope shop --ttl 90d > ci.token
   minijob token create web-team --role viewer --scope 'shop/web-*'
+  minijob token create previews --role operator --scope 'pr-*'
   minijob token list
   minijob token rotate ci > ci.token.new
   minijob token revoke ci
@@ -69,7 +70,7 @@ struct Create {
     /// What the token may do
     #[arg(long, value_parser = Role::ALL.map(Role::as_str))]
     role: String,
-    /// Limit the token to a namespace, or to the jobs that match NAMESPACE/GLOB (repeatable)
+    /// Limit the token to NAMESPACE or NAMESPACE/JOB, in which * matches any characters (repeatable)
     #[arg(long = "scope", value_name = "SCOPE")]
     scopes: Vec<Scope>,
     /// Time until the token expires, such as 30d [default: never]

@@ -109,6 +109,15 @@ operations! {
         }
     }
 
+    /// Take the next step in removing a namespace with all its data, and return the objects that remain
+    RemoveNamespace -> crate::view::NamespaceContent, Needs(Exec), LeaderWrite, post "/v1/namespaces/remove" {
+        query { namespace: String }
+        body {
+            /// Only return the objects.
+            #[serde(default)] dry_run: bool,
+        }
+    }
+
     /// List the retained versions of a job, newest first
     JobHistory -> History, Needs(Read), LeaderRead, get "/v1/jobs/{name}/history" {
         path { name: String }

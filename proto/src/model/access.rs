@@ -37,7 +37,7 @@ impl FromStr for Role {
     }
 }
 
-/// A set of jobs, written as `NAMESPACE` or `NAMESPACE/JOB-GLOB`. In the glob, `*` matches any characters.
+/// A set of jobs, written as `NAMESPACE` or `NAMESPACE/JOB`. In both names, `*` matches any characters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
 #[schemars(with = "String")]
@@ -50,7 +50,14 @@ pub struct Scope {
 impl Scope {
     #[must_use]
     pub fn contains(&self, key: &JobKey) -> bool {
-        self.namespace == key.namespace && self.jobs.as_ref().is_none_or(|glob| matches_glob(glob, &key.name))
+        self.has_namespace(&key.namespace)
+            && self.jobs.as_ref().is_none_or(|glob| matches_glob(glob, &key.name))
+    }
+
+    /// Returns whether the scope includes all or part of a namespace.
+    #[must_use]
+    pub fn has_namespace(&self, namespace: &str) -> bool {
+        matches_glob(&self.namespace, namespace)
     }
 }
 
@@ -68,9 +75,10 @@ impl FromStr for Scope {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (namespace, glob) = text.split_once('/').unwrap_or((text, "*"));
-        if !is_name(namespace) || !is_name(&glob.replace('*', "x")) {
+        let is_glob = |text: &str| is_name(&text.replace('*', "x"));
+        if !is_glob(namespace) || !is_glob(glob) || namespace.trim_matches('*').is_empty() {
             return Err(format!(
-                "`{text}` is not a scope: write NAMESPACE or NAMESPACE/JOB, with `*` only in the job, such as `shop/web-*`"
+                "`{text}` is not a scope: write NAMESPACE or NAMESPACE/JOB, such as `pr-*` or `shop/web-*`; omit the scope for all namespaces"
             ));
         }
         Ok(Self { namespace: namespace.to_owned(), jobs: (glob != "*").then(|| glob.to_owned()) })
@@ -102,7 +110,7 @@ impl From<Scope> for String {
 #[must_use]
 pub fn only_namespace(scopes: &[Scope]) -> Option<&str> {
     let first = scopes.first()?.namespace.as_str();
-    scopes.iter().all(|scope| scope.namespace == first).then_some(first)
+    (is_name(first) && scopes.iter().all(|scope| scope.namespace == first)).then_some(first)
 }
 
 /// Returns the scopes as a comma-separated list.
@@ -119,6 +127,8 @@ mod tests {
     fn scope_contains_only_matching_jobs() {
         for (scope, inside, outside) in [
             ("shop", "shop/web", "shop2/web"),
+            ("pr-*", "pr-17/web", "prod/web"),
+            ("pr-*/web", "pr-17/web", "pr-17/db"),
             ("shop/*", "shop/web", "bank/web"),
             ("shop/web", "shop/web", "shop/web-1"),
             ("shop/web-*", "shop/web-1", "shop/my-web-1"),
@@ -131,7 +141,7 @@ mod tests {
                 |key: &str| key.split_once('/').is_some_and(|(a, b)| scope.contains(&JobKey::new(a, b)));
             assert!(contains(inside) && !contains(outside), "{scope}");
         }
-        for text in ["", "*", "sh*/web", "shop/", "/web", "shop/a/b", "shop/w?b", "shop,bank"] {
+        for text in ["", "*", "**/web", "shop/", "/web", "shop/a/b", "shop/w?b", "shop,bank"] {
             assert!(text.parse::<Scope>().is_err(), "{text}");
         }
     }

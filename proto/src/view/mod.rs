@@ -13,6 +13,7 @@ mod ingress;
 mod job_summary;
 mod loss;
 mod members;
+mod namespaces;
 mod nodes;
 mod rebalance;
 mod recovery;
@@ -38,6 +39,7 @@ pub use ingress::{IngressNode, IngressStatus, RouteTraffic, RouteView};
 pub use job_summary::{JobSummary, RunsSummary, ServiceSummary};
 pub use loss::{GroupLossView, JobLoss, LossView, Move};
 pub use members::{JoinTokenList, JoinTokenView, KeyHolder, KeyStatus, MemberList, MemberView, NewJoinToken};
+pub use namespaces::NamespaceContent;
 pub use nodes::{
     DrainBlocker, DrainView, HostUsage, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList,
     ServerView, SlotView, StateDigest, TransferView, VolumeList, VolumeView,

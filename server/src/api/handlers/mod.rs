@@ -25,6 +25,7 @@ pub mod logs;
 mod loss;
 mod loss_cache;
 mod members;
+mod namespace_removal;
 mod namespaces;
 mod nodes;
 mod one_off;

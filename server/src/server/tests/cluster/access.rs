@@ -67,6 +67,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         POST/jobs/_/deployment/pause POST/jobs/_/deployment/resume POST/jobs/_/deployment/fail \
         RetryCertificates POST/jobs/_/certificates/retry StartRun POST/jobs/_/runs GET/ui/jobs/_/_/edit POST/ui/plan",
     ),
+    (Operator, NAMESPACE, "RemoveNamespace POST/namespaces/remove"),
     (Deployer, NAMESPACE, "LoginRegistry LogoutRegistry POST/registries/_ DELETE/registries/_"),
     (Deployer, NAMESPACE, "SetSecret SetSecrets RemoveSecret POST/secrets POST/secrets/_ DELETE/secrets/_"),
     (
@@ -130,6 +131,7 @@ fn sample(method: &str, field: &str) -> Option<Value> {
         ("AcknowledgeAlert", "id") | (_, "count") => json!(1),
         (_, "namespace") => json!("shop"),
         (_, "name" | "id" | "job" | "target" | "subject" | "node") => json!("web"),
+        ("RemoveNamespace", "dry_run") => json!(true),
         (_, "signal") => json!("HUP"),
         (_, "job_file") => json!("name: web\nnamespace: shop\ncommand: /bin/true"),
         (_, "file" | "token" | "username" | "password" | "url" | "key_id" | "secret_key") => json!(""),
