@@ -29,7 +29,7 @@ pub struct Global {
     #[arg(long, global = true, env = "MINIJOB_CA_FILE", value_name = "FILE", hide_env_values = true)]
     pub ca_file: Option<PathBuf>,
     /// Namespace of the job [default: the token's only namespace, or else default]
-    #[arg(long, global = true, env = "MINIJOB_NAMESPACE", value_parser = parse_namespace, hide_env_values = true)]
+    #[arg(short, long, global = true, env = "MINIJOB_NAMESPACE", value_parser = parse_namespace, hide_env_values = true)]
     pub namespace: Option<String>,
     /// Print output and errors as JSON
     #[arg(long, global = true)]

@@ -4,19 +4,18 @@ use std::ffi::OsString;
 
 use clap::error::{Error, ErrorKind};
 
+use crate::commands::Cli;
 use crate::usage::{next_positional, with_tip};
 
 /// Command words and the words that replace them. The first match wins.
 const EQUIVALENTS: &[(&str, &str)] = &[
     ("ps", "status"),
-    ("ls", "status"),
     ("list", "status"),
     ("jobs", "status"),
     ("deploy", "run"),
     ("apply", "run"),
     ("rollback", "revert"),
     ("job list", "status"),
-    ("job ls", "status"),
     ("job inspect", "export"),
     ("job rollback", "revert"),
     ("job deployments", "deployment list"),
@@ -25,12 +24,12 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("deployments", "deployment list"),
     ("nodes", "node"),
     ("node list", "node status"),
-    ("node ls", "node status"),
     ("alloc list", "alloc"),
     ("alloc logs", "logs"),
     ("alloc exec", "exec"),
     ("alloc restart", "restart"),
     ("alloc signal", "signal"),
+    ("ingress list", "ingress status"),
     ("alerts", "alert"),
     ("members", "server members"),
     ("server list", "server members"),
@@ -48,7 +47,54 @@ const TIPS: &[(&[&str], &str)] = &[
 
 /// Replaces a familiar command by its equivalent. Other command lines are returned unchanged.
 #[must_use]
-pub fn translate(mut argv: Vec<OsString>) -> Vec<OsString> {
+pub fn translate(argv: Vec<OsString>) -> Vec<OsString> {
+    translate_tail(translate_command(translate_ls(argv)))
+}
+
+/// Replaces the subcommand `ls` by `list`. A job may still have the name `ls`.
+fn translate_ls(mut argv: Vec<OsString>) -> Vec<OsString> {
+    let words = crate::usage::words(&argv);
+    let Some(at) = words.iter().position(|word| *word == "ls") else { return argv };
+
+    let positions = std::iter::successors(next_positional(&words, 1), |at| next_positional(&words, at + 1));
+    let path: Vec<&str> = positions.take_while(|other| *other <= at).map(|other| words[other]).collect();
+    let [parents @ .., "ls"] = &path[..] else { return argv };
+
+    let root = Cli::tree();
+    let parent = parents.iter().try_fold(&root, |command, name| command.find_subcommand(name));
+    if parents == ["job"] || parent.is_some_and(clap::Command::has_subcommands) {
+        argv[at] = "list".into();
+    }
+    argv
+}
+
+/// Reads `-n 100` as a number of lines, as Docker and `journalctl` do. With any other value, it is the namespace, as in kubectl.
+fn translate_tail(mut argv: Vec<OsString>) -> Vec<OsString> {
+    let words = crate::usage::words(&argv);
+    let Some(start) = next_positional(&words, 1) else { return argv };
+    let flag = match words[start] {
+        "logs" => "--tail",
+        "events" | "audit" | "runs" => "--limit",
+        _ => return argv,
+    };
+
+    let found = (start..words.len()).find_map(|at| {
+        // Other short flags may precede it, as in `-fn100`.
+        let (flags, attached) =
+            words[at].strip_prefix('-').filter(|it| !it.starts_with(['-', 'c']))?.split_once('n')?;
+        let (value, last) = if attached.is_empty() { (*words.get(at + 1)?, at + 1) } else { (attached, at) };
+        let lines: i64 = value.trim_start_matches('=').parse().ok()?;
+
+        let others = (!flags.is_empty()).then(|| format!("-{flags}"));
+        Some((at..=last, others.into_iter().chain([format!("{flag}={lines}")])))
+    });
+    if let Some((range, replacement)) = found {
+        argv.splice(range, replacement.map(OsString::from));
+    }
+    argv
+}
+
+fn translate_command(mut argv: Vec<OsString>) -> Vec<OsString> {
     let words = crate::usage::words(&argv);
     let Some(at) = next_positional(&words, 1) else { return argv };
     let at = if words[at] == "help" { at + 1 } else { at };
@@ -78,7 +124,6 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::commands::Cli;
 
     fn argv(line: &str) -> Vec<OsString> {
         format!("minijob {line}").split(' ').map(OsString::from).collect()
@@ -96,6 +141,16 @@ mod tests {
             ("--namespace job status", "--namespace job status"),
             ("--ca-file ca.pem ps", "--ca-file ca.pem status"),
             ("run -- ps", "run -- ps"),
+            ("-n prod ls", "-n prod status"),
+            ("job ls", "status"),
+            ("events -n 5", "events --limit=5"),
+            ("node ls", "node status"),
+            ("secret -n prod ls", "secret -n prod list"),
+            ("operator member ls", "operator member list"),
+            ("secret rm ls", "secret rm ls"),
+            ("exec web -- ls", "exec web -- ls"),
+            ("logs -n prod -n 5 web", "logs -n prod --tail=5 web"),
+            ("alloc logs -fn5 web", "logs -f --tail=5 web"),
         ] {
             assert_eq!(translate(argv(typed)), argv(meant));
         }

@@ -11,8 +11,8 @@ use crate::output::shell_quote;
 /// Boolean flags of `exec` that may appear between the allocation and the command.
 const EXEC_FLAGS: [&str; 6] = ["-i", "-t", "-it", "-ti", "--interactive", "--tty"];
 /// Flags that take their value from the next argument.
-const FLAGS_WITH_VALUE: [&str; 9] =
-    ["--addr", "--context", "-c", "--token", "--ca-file", "--namespace", "--color", "-u", "--user"];
+const FLAGS_WITH_VALUE: [&str; 10] =
+    ["--addr", "--context", "-c", "--token", "--ca-file", "--namespace", "-n", "--color", "-u", "--user"];
 
 /// Corrects the usage line of a clap error and adds a tip where one applies.
 #[must_use]

@@ -50,8 +50,8 @@ pub struct Args {
     /// Follow new output
     #[arg(short, long)]
     pub follow: bool,
-    /// Start with the last N lines of each task [default: all]
-    #[arg(short = 'n', long, value_name = "N")]
+    /// Start with the last N lines of each task; `-n N` works too [default: all]
+    #[arg(long, value_name = "N")]
     pub tail: Option<u32>,
     /// Show logs since a duration ago (10m) or a time (03:10, 2026-11-21T09:30:00Z)
     #[arg(long, value_name = "TIME", value_parser = Since::parse)]

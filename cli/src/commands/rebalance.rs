@@ -32,7 +32,7 @@ pub struct Args {
     #[arg(long)]
     pub allow_downtime: bool,
     /// Do not wait for the moves to finish
-    #[arg(long, conflicts_with = "dry_run")]
+    #[arg(short, long, conflicts_with = "dry_run")]
     pub detach: bool,
 }
 

@@ -1,11 +1,14 @@
 //! `minijob scale`: changes the desired count of a group.
 
 use proto::api::jobs::ScaleJob;
+use proto::error::Kind;
 use proto::ids::JobKey;
 use proto::model::DEFAULT_NAMESPACE;
+use proto::names::is_name;
 
+use super::target::split_group;
 use super::write_result;
-use crate::api_client;
+use crate::api_client::{self, read, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -30,7 +33,11 @@ pub struct Args {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (namespace, job, group) = split_target(&args.target, global);
+    let (namespace, job, group) = match args.target.split_once('/') {
+        // As in the other commands, `A/B` is a service only if namespace `A` has no job `B`.
+        Some((namespace, job)) if is_name(job) && exists(namespace, job, global)? => (namespace, job, ""),
+        _ => split_target(&args.target, global),
+    };
     let request = ScaleJob {
         name: job.to_owned(),
         namespace: namespace.to_owned(),
@@ -47,10 +54,18 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     write_result::show(&mut Out::new(global), &result, &key, &summary)
 }
 
-/// Splits `job`, `job/group` or `namespace/job/group`.
+fn exists(namespace: &str, job: &str, global: &Global) -> Result<bool, Failure> {
+    with_servers(global, async |servers| match read::job_status(&servers, namespace, job, None).await {
+        Err(error) if matches!(error.kind, Kind::NotFound | Kind::Forbidden) => Ok(false),
+        result => Ok(result.map(|_| true)?),
+    })
+}
+
+/// Splits `job`, or `job/group` or `job.group` with an optional namespace.
 fn split_target<'a>(text: &'a str, global: &'a Global) -> (&'a str, &'a str, &'a str) {
     let selected = global.namespace().unwrap_or_default();
-    match text.splitn(3, '/').collect::<Vec<_>>().as_slice() {
+    let separators: &[char] = if split_group(text).is_some() { &['/', '.'] } else { &['/'] };
+    match text.splitn(3, separators).collect::<Vec<_>>().as_slice() {
         [namespace, job, group] => (namespace, job, group),
         [job, group] => (selected, job, group),
         _ => (selected, text, ""),
@@ -64,6 +79,7 @@ mod tests {
     #[test]
     fn target_splits_into_namespace_job_and_group() {
         let global = Global { namespace: Some("dmz".into()), ..Global::default() };
+        assert_eq!(split_target("prod/web.api", &global), ("prod", "web", "api"));
         assert_eq!(split_target("web", &global), ("dmz", "web", ""));
         assert_eq!(split_target("web/api", &global), ("dmz", "web", "api"));
         assert_eq!(split_target("prod/web/api", &global), ("prod", "web", "api"));

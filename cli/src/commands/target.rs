@@ -49,8 +49,17 @@ pub struct Service {
     pub task: Option<String>,
 }
 
-/// Like [`find`], but also resolves `JOB/SERVICE` and `NAMESPACE/JOB/SERVICE`, for which it returns the job and
-/// the service. `A/B` is a service only if namespace `A` has no job `B`.
+/// Splits the name that minijob prints for a group, such as `prod/shop.web`, into the job and the group.
+pub fn split_group(text: &str) -> Option<(&str, &str)> {
+    text.split_once('.').filter(|(_, group)| proto::names::is_name(group) && group.parse::<u32>().is_err())
+}
+
+fn may_be_service(text: &str) -> bool {
+    text.contains('/') || split_group(text).is_some()
+}
+
+/// Like [`find`], but also resolves `JOB/SERVICE` and `JOB.SERVICE`, with or without a namespace, for which it returns
+/// the job and the service. `A/B` is a service only if namespace `A` has no job `B`.
 ///
 /// # Errors
 /// As for [`find`], or [`Kind::NotFound`] if the job has no such service.
@@ -59,11 +68,12 @@ pub async fn find_with_service(
     global: &Global,
     text: &str,
 ) -> Result<(Target, Option<Service>), Error> {
-    let Some((job, name)) = text.rsplit_once('/') else {
+    let group = split_group(text);
+    let Some((job, name)) = group.or(text.rsplit_once('/')) else {
         return Ok((find(servers, global, text).await?, None));
     };
     let mut missing = None;
-    if !job.contains('/') {
+    if group.is_none() && !job.contains('/') {
         match find(servers, global, text).await {
             Err(error) if matches!(error.kind, Kind::NotFound | Kind::Forbidden) => missing = Some(error),
             found => return Ok((found?, None)),
@@ -83,7 +93,7 @@ pub async fn as_service(
     text: &str,
     error: &Error,
 ) -> Option<(JobKey, Service)> {
-    if !text.contains('/') || !matches!(error.kind, Kind::NotFound | Kind::Forbidden | Kind::Invalid) {
+    if !may_be_service(text) || !matches!(error.kind, Kind::NotFound | Kind::Forbidden | Kind::Invalid) {
         return None;
     }
     let (Target::Job(job), service) = find_with_service(servers, global, text).await.ok()? else {
@@ -145,7 +155,8 @@ pub async fn find_task(
     text: &str,
     task: Option<&str>,
 ) -> Result<TaskName, Error> {
-    let found = if text.contains('/') { Some(find_with_service(servers, global, text).await) } else { None };
+    let found =
+        if may_be_service(text) { Some(find_with_service(servers, global, text).await) } else { None };
     let (job, service) = match found {
         Some(Ok((Target::Job(job), Some(service)))) => (job.view, service),
         // A token may allow the request itself, but no reads.
@@ -186,7 +197,8 @@ pub async fn find_group(
     text: &str,
     task: Option<&str>,
 ) -> Result<(TaskName, String), Error> {
-    let found = if text.contains('/') { Some(find_with_service(servers, global, text).await?) } else { None };
+    let found =
+        if may_be_service(text) { Some(find_with_service(servers, global, text).await?) } else { None };
     let ((namespace, name), service) = match &found {
         Some((Target::Job(job), service)) => {
             ((job.view.summary.namespace.as_str(), job.view.summary.name.as_str()), service.as_ref())

@@ -60,7 +60,7 @@ pub struct Args {
     #[arg(short, long, requires = "move_volumes", conflicts_with_all = ["cancel", "force"])]
     pub yes: bool,
     /// Do not wait for the drain to finish
-    #[arg(long)]
+    #[arg(short, long)]
     pub detach: bool,
     /// Reason for the drain, shown in the node's status
     #[arg(long, short)]

@@ -17,7 +17,7 @@ use crate::output::Progress;
 #[derive(Debug, Default, clap::Args)]
 pub struct FollowArgs {
     /// Return without waiting for the result
-    #[arg(long, conflicts_with = "timeout")]
+    #[arg(short, long, conflicts_with = "timeout")]
     pub detach: bool,
     /// Maximum time to wait [default: 5m, or until the deployment ends if it replaces running allocations]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
