@@ -8,6 +8,7 @@ mod differential;
 mod digests;
 mod load;
 mod networks;
+mod previews;
 mod registry_auth;
 mod second_writers;
 mod take_over;

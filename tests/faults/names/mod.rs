@@ -11,6 +11,7 @@ mod roles;
 mod single_copy;
 mod swarm;
 mod updates;
+mod workstation;
 
 use faults::cluster::Cluster;
 use faults::host::Host;
