@@ -78,8 +78,7 @@ fn production_guide_sets_up_and_maintains_a_cluster() {
     machine.run_ok(RAISE_TIMEOUTS);
     assert_contains(&as_user(&machine, &step("join-token create")), "minijob up --join 10.0.0.1");
 
-    as_user(&machine, &step("prod.token"));
-    machine.write("/home/ops/.config/minijob/contexts.yml", &step("current: prod"));
+    as_user(&machine, &step("minijob login"));
     assert_contains(&as_user(&machine, "minijob server members"), "leader");
     machine.record_notifications();
 

@@ -53,11 +53,12 @@ impl FileSource for AnyFile {
     }
 }
 
-/// Example directories without job files: Ansible playbooks, daemon configuration and alert files.
-const NON_JOB_DIRS: [&str; 4] = [
+/// Example directories without job files: Ansible playbooks, pipelines, daemon configuration and alert files.
+const NON_JOB_DIRS: [&str; 5] = [
     "examples/three-servers/ansible",
     "examples/three-servers/installed",
     "examples/alerts",
+    "examples/ci",
     "examples/supervise/alerts.yml",
 ];
 

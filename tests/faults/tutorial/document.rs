@@ -24,15 +24,9 @@ pub(super) fn blocks_of(path: &str, language: &str) -> Vec<(String, String)> {
     localized(path).split("```").skip(1).step_by(2).filter_map(split).collect()
 }
 
-/// Returns the CI variables that have a literal value, as shell assignments.
-pub(super) fn ci_variables() -> String {
-    let assignment = |row: &str| Some(row.strip_prefix("| `")?.strip_suffix("` |")?.replace("` | `", "="));
-    Vec::from_iter(localized("docs/tutorial.md").lines().filter_map(assignment)).join(" ")
-}
-
 #[test]
 fn tutorial_stays_short() {
     let lines = |language| blocks(language).iter().map(|(_, text)| text.lines().count()).sum::<usize>();
-    assert_eq!(lines("sh"), 21);
+    assert_eq!(lines("sh"), 20);
     assert!((1..=40).contains(&lines("yaml")), "{} lines of job files", lines("yaml"));
 }

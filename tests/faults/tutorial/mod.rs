@@ -44,8 +44,8 @@ fn follow_tutorial(world: &World) {
                 world.configure_recipe();
             } else if line.contains("token create") {
                 save("token", output.lines().find(|line| line.starts_with("mjt_")).expect("a token"));
-            } else if line.ends_with("ca.pem") {
-                save("ca.pem", &output);
+                // Only this test's requests with curl need the file.
+                save("ca.pem", &world.type_on(machine, "sudo cat /var/lib/minijob/server/ca.pem"));
             } else if line.ends_with("doctor") {
                 assert!(output.lines().all(|line| line.starts_with("ok ")), "{output}");
             }
@@ -54,9 +54,8 @@ fn follow_tutorial(world: &World) {
 }
 
 fn run_pipeline(world: &World, tag: &str) -> CommandOutput {
-    let variables = document::ci_variables();
     let output = world.run_outside(&format!(
-        "{variables} MINIJOB_TOKEN=$(cat token) IMAGE=registry.example.com/shop:{tag} timeout 300 sh -ex pipeline 2>&1"
+        "MINIJOB_TOKEN=$(cat token) IMAGE=registry.example.com/shop:{tag} timeout 300 sh -ex pipeline 2>&1"
     ));
     eprintln!("{}", output.stdout);
     output
