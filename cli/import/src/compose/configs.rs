@@ -4,7 +4,6 @@ use bytes::Bytes;
 use jobspec::validate::EMBEDDED_FILE_BYTES;
 use jobspec::yaml::{did_you_mean, nearest, quote};
 use proto::model::{FileOwner, SecretRef, TaskFile};
-use proto::names;
 
 use super::context::ServiceContext;
 use super::project::{LARGE_FILE_HINT, Project};
@@ -78,7 +77,7 @@ fn file(
     let is_external = definition.get("external").is_some_and(|node| node.text() != Some("false"));
     if is_external && (kind.key == "secrets" || is_stack) {
         secrets.retain(|other| other.file.as_ref() != Some(&to));
-        secrets.push(external_secret(project, item, definition, &name, to));
+        secrets.push(external_secret(project, item, definition, (kind, &name), to));
         return None;
     }
     let mount =
@@ -147,13 +146,14 @@ fn external_secret(
     project: &mut Project<'_>,
     item: &Node,
     definition: &Node,
-    key: &str,
+    (kind, key): (&Kind, &str),
     to: String,
 ) -> SecretRef {
     project.check_keys(definition, "secrets", &["external", "name", "labels"]);
     // The legacy form is `external: {name: NAME}`.
     let holder = definition.get("external").filter(|it| it.get("name").is_some()).unwrap_or(definition);
-    let name = names::suggest_name(project.optional_text(holder, "name").unwrap_or(key));
+    let name = project.optional_text(holder, "name").unwrap_or(key);
+    let name = project.secret_name(definition.at, kind.singular, name);
     let text =
         format!("{} is a secret of the cluster: create it with `minijob secret set {name}`", quote(key));
     project.needs(definition.at, format!("the secret {name}"), text);

@@ -134,8 +134,9 @@ fn ports(
     is_alone: bool,
 ) -> Vec<(String, u16)> {
     let mut named = Vec::new();
-    let is_registered =
-        project.options.traefik_consul || uses_registrator(&service.task) || !service.routes.is_empty();
+    let is_registered = project.options.traefik_consul
+        || uses_registrator(project, &service.task)
+        || !service.routes.is_empty();
     let Program::Container(container) = &mut service.task.program else { return named };
     let mut published = std::mem::take(&mut service.ports);
     if project.options.traefik_consul {

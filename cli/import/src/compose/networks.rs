@@ -131,6 +131,9 @@ fn network(project: &mut Project<'_>, key: &str, node: &Node) -> NamedNetwork {
 /// creates an external one, and its definition has as few settings as possible.
 fn overlay(project: &mut Project<'_>, name: String, node: &Node) -> NamedNetwork {
     note_ignored(project, node, &["ipam", "enable_ipv4", "enable_ipv6", "labels"]);
+    if let Some((key, _)) = node.entry("external") {
+        project.note(key.at, "an `external` network is taken to be an overlay; for another kind, such as macvlan, set its `driver`");
+    }
     if let Some((key, _)) = node.entry("driver_opts") {
         let text = "`driver_opts` of an overlay network is ignored: connections between nodes always use TLS";
         project.note(key.at, text);

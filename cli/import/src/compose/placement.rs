@@ -80,6 +80,13 @@ fn constraint(project: &mut Project<'_>, node: &Node) -> Option<String> {
         project.error(node.at, message, "use `node.hostname` or `node.labels.NAME`");
     }
     if name == "node.role" && project.is_stack() {
+        if !["manager", "worker"].iter().any(|role| value.eq_ignore_ascii_case(role)) {
+            return project.reject(
+                node.at,
+                format!("{} is not a role", quote(value)),
+                "use `manager` or `worker`",
+            );
+        }
         let text = "a node matches both values of `node.role` unless its agent has `--meta swarm_role=manager` or `--meta swarm_role=worker`";
         project.note(node.at, text);
         let wants_manager = value.eq_ignore_ascii_case("manager") == (operator == "==");

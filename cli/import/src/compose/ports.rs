@@ -150,6 +150,10 @@ fn expand(project: &mut Project<'_>, node: &Node, raw: PortEntry) -> Vec<Publish
         Some(host) if length(host) == length(target) => {
             targets.zip(host.0..=host.1).map(|(target, host)| port(target, Some(host))).collect()
         }
+        // Swarm publishes the whole range, and Compose one port of it.
+        Some(host) if length(target) == 1 && project.is_stack() => {
+            (host.0..=host.1).take(PORTS_PER_GROUP + 1).map(|host| port(target.0, Some(host))).collect()
+        }
         Some(host) if length(target) == 1 => {
             let text = format!(
                 "port {} in `ports` gets a dynamic host port instead of one in {}-{}: specify a single host port to fix its number",

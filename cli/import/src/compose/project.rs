@@ -1,6 +1,6 @@
 //! The state of a conversion: the project's files, and the errors and notes collected so far.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jobspec::validate::JOB_STORED_BYTES;
@@ -39,6 +39,8 @@ pub(super) struct Project<'g> {
     errors: BTreeSet<(Span, String, String)>,
     pub syntax_errors: Vec<Diagnostic>,
     notes: BTreeSet<(Span, usize, Note)>,
+    /// The object that each secret of the cluster stands for, by the secret's name.
+    secrets: BTreeMap<String, String>,
     /// Total size of the files embedded in the job.
     embedded_bytes: usize,
     /// Total size of the loaded files, interpolated strings and extended services.
@@ -58,6 +60,7 @@ impl<'g> Project<'g> {
             errors: BTreeSet::new(),
             syntax_errors: Vec::new(),
             notes: BTreeSet::new(),
+            secrets: BTreeMap::new(),
             embedded_bytes: 0,
             loaded_bytes: 0,
         }
@@ -72,6 +75,22 @@ impl<'g> Project<'g> {
     /// Returns whether the file has the meaning that `docker stack deploy` gives it.
     pub const fn is_stack(&self) -> bool {
         self.options.stack.is_some()
+    }
+
+    /// Returns the name of the cluster's secret for an object. Records an error if another object gets the same one.
+    pub fn secret_name(&mut self, at: Span, kind: &str, name: &str) -> String {
+        let (secret, object) = (proto::names::suggest_name(name), format!("the {kind} {}", quote(name)));
+
+        if let Some(other) =
+            self.secrets.insert(secret.clone(), object.clone()).filter(|other| *other != object)
+        {
+            self.error(
+                at,
+                format!("{object} and {other} would both be the secret `{secret}`"),
+                "rename one of them",
+            );
+        }
+        secret
     }
 
     pub fn first_error(&self) -> Option<String> {

@@ -29,7 +29,7 @@ pub(super) fn add_services(
     let Some(container) = task.container() else { return };
     let mut routed =
         if project.options.traefik_consul { traefik_tags(container, ports) } else { BTreeMap::new() };
-    let uses_registrator = uses_registrator(task);
+    let uses_registrator = uses_registrator(project, task);
     for (port, target) in ports {
         let is_udp = group.ports.get(port).is_some_and(|port| port.protocol == Protocol::Udp);
         let has_tcp_twin = is_udp && ports.iter().any(|(other, number)| other != port && number == target);
@@ -74,7 +74,12 @@ pub(super) fn add_services(
     }
 }
 
-pub(super) fn uses_registrator(task: &Task) -> bool {
+/// Registrator does not see the ports of Swarm's mesh, so `SERVICE_NAME` in a stack usually belongs to the application.
+pub(super) fn uses_registrator(project: &Project<'_>, task: &Task) -> bool {
+    has_registrator_keys(task) && (!project.is_stack() || project.options.traefik_consul)
+}
+
+pub(super) fn has_registrator_keys(task: &Task) -> bool {
     let labels = task.container().into_iter().flat_map(|container| container.labels.keys());
     task.env.keys().chain(labels).any(|key| key.starts_with(PREFIX))
 }

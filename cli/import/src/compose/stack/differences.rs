@@ -5,6 +5,7 @@ use proto::model::{Container, Network, Protocol};
 
 use crate::compose::converted::{Service, Services};
 use crate::compose::project::Project;
+use crate::compose::registration::has_registrator_keys;
 use crate::compose::value::{Node, Span};
 use crate::compose::volumes::Source;
 
@@ -24,6 +25,12 @@ pub(super) fn of_file(project: &mut Project<'_>, root: &Node) {
 
 pub(super) fn of_service(project: &mut Project<'_>, node: &Node, service: &Service) {
     ports(project, service);
+    if has_registrator_keys(&service.task) && !project.options.traefik_consul {
+        project.note(
+            service.at,
+            "`SERVICE_` variables register the service in Consul only with `--traefik-consul`",
+        );
+    }
     if let Some(container) = service.task.container() {
         names(project, service, container);
     }

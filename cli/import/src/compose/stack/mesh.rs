@@ -40,7 +40,7 @@ pub(super) fn convert(project: &mut Project<'_>, service: &mut Service) {
     project.risk(at, text);
 
     let has_consul_tags = project.options.traefik_consul && traefik_labels(container).next().is_some();
-    let is_registered = has_consul_tags || uses_registrator(&service.task);
+    let is_registered = has_consul_tags || uses_registrator(project, &service.task);
     add_routes(service, is_registered);
 }
 

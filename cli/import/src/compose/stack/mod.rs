@@ -101,10 +101,15 @@ pub(super) fn adapt(project: &mut Project<'_>, node: &Node, service: &mut Servic
     if let Program::Container(container) = &mut service.task.program {
         // Swarm replaces a container that has exited or is unhealthy.
         container.recreate = true;
+        // Swarm cannot clear an image's entrypoint, and adds a capability that is in both lists.
+        container.entrypoint.take_if(|words| words.is_empty());
+        container.cap_drop.retain(|capability| !container.cap_add.contains(capability));
         container.hostname =
             container.hostname.take().map(|it| context.translate(project, at("hostname"), &it));
     }
     for mount in &mut service.volumes {
+        // Swarm does not relabel files for SELinux.
+        mount.options.retain(|option| !option.eq_ignore_ascii_case("z"));
         let Source::Volume { volume, local_path, .. } = &mut mount.source else { continue };
         let mut texts =
             volume.docker.options.values().map(String::as_str).chain([volume.source.name(), &mount.to]);

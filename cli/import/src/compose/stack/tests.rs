@@ -288,3 +288,22 @@ fn anonymous_volume_is_a_risk_unless_it_is_kept() {
     assert!(is_reported("volumes: [/data]"));
     assert!(!is_reported("volumes: [/data], x-minijob: {ephemeral: false}"));
 }
+
+#[test]
+fn settings_that_swarm_does_not_apply_have_no_effect() {
+    let plain = web("volumes: ['/srv:/a'], cap_add: [kill]", "");
+    assert_eq!(web("volumes: ['/srv:/a:Z'], cap_add: [kill], cap_drop: [kill], entrypoint: ''", ""), plain);
+
+    let group = web("environment: {SERVICE_NAME: shop}, ports: ['8000:80']", "");
+    assert!(group.services.is_empty() && group.is_route_only("web-80"), "{group:?}");
+}
+
+#[test]
+fn different_objects_never_share_a_secret() {
+    for (keys, top) in [
+        ("secrets: [db_pw, db.pw]", "secrets: {db_pw: {external: true}, db.pw: {external: true}}"),
+        ("secrets: [db], configs: [db]", "secrets: {db: {external: true}}\nconfigs: {db: {external: true}}"),
+    ] {
+        assert!(convert(keys, top).jobs.expect_err(keys).to_string().contains("would both be the secret"));
+    }
+}

@@ -8,8 +8,9 @@ use crate::compose::converted::Services;
 const HTTP_NAMES: [&str; 2] = ["web", "http"];
 const HTTPS_NAMES: [&str; 4] = ["websecure", "https", "web-secure", "web-secured"];
 
-/// The published ports of the entry points that a Traefik service of the file declares, by name in lowercase.
-pub(super) struct EntryPoints(BTreeMap<String, u16>);
+/// The published ports of the entry points that a Traefik service of the file declares, by name in lowercase. A
+/// private entry point has `None`.
+pub(super) struct EntryPoints(BTreeMap<String, Option<u16>>);
 
 impl EntryPoints {
     pub fn of(services: &Services) -> Self {
@@ -23,7 +24,10 @@ impl EntryPoints {
                 let mut public =
                     service.ports.iter().filter(|it| it.address.is_none_or(|it| it.is_unspecified()));
                 let published = public.find(|port| port.target == target).and_then(|port| port.host);
-                ports.extend(published.map(|port| (name.to_owned(), port)));
+                // On the host's network, ports 80 and 443 are public without being published.
+                if published.is_some() || !matches!(target, 80 | 443) {
+                    ports.insert(name.to_owned(), published);
+                }
             }
         }
         Self(ports)
@@ -32,13 +36,16 @@ impl EntryPoints {
     /// Returns the public port of an entry point, if it is known. A number stands for itself.
     pub fn port(&self, name: &str) -> Option<u16> {
         let name = name.to_ascii_lowercase();
+        if self.0.get(&name) == Some(&None) {
+            return None;
+        }
         if HTTP_NAMES.contains(&name.as_str()) {
             return Some(80);
         }
         if HTTPS_NAMES.contains(&name.as_str()) {
             return Some(443);
         }
-        self.0.get(&name).copied().or_else(|| name.parse().ok())
+        self.0.get(&name).copied().flatten().or_else(|| name.parse().ok())
     }
 }
 

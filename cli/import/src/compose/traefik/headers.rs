@@ -50,7 +50,8 @@ pub(super) fn apply(
     if let Some(name) = option.strip_prefix("customresponseheaders.") {
         set_response_header(route, name, value);
     } else if let Some((_, name)) = VALUES.iter().find(|(known, _)| *known == option) {
-        if !value.is_empty() {
+        // Traefik applies the custom headers of a middleware last.
+        if !value.is_empty() && middleware.get(&format!("headers.customresponseheaders.{name}")).is_none() {
             set_response_header(route, name, value);
         }
     } else if let Some((_, name, fixed)) = FLAGS.iter().find(|(known, ..)| *known == option) {
@@ -85,8 +86,13 @@ pub(super) fn apply(
             _ if option.starts_with("sslproxyheaders.") => {}
             // The ingress redirects to HTTPS on the same host.
             "sslredirect" | "ssltemporaryredirect" if has_tls => {}
-            "sslhost"
-                if has_tls && (value.eq_ignore_ascii_case(&route.host) || !is_true(get("sslforcehost"))) => {}
+            "sslhost" if has_tls && value.eq_ignore_ascii_case(&route.host) => {}
+            "sslhost" if has_tls && !is_true(get("sslforcehost")) => {
+                project.note(
+                    middleware.at,
+                    "`sslHost` is ignored: the ingress redirects to HTTPS on the same host",
+                );
+            }
             "sslforcehost" if has_tls => {}
             "allowedhosts" if value.split(',').any(|host| host.trim().eq_ignore_ascii_case(&route.host)) => {}
             _ => return None,

@@ -23,6 +23,9 @@ pub(super) struct Object {
 /// Objects by their name in lowercase.
 pub(super) type Objects = BTreeMap<String, Object>;
 
+/// The position and the value of each label, by its key in lowercase and without `traefik.`.
+type RawLabels = BTreeMap<String, (Span, String)>;
+
 /// The objects of one protocol.
 #[derive(Default)]
 pub(super) struct Section {
@@ -55,18 +58,19 @@ pub(super) fn local_name(reference: &str) -> String {
 }
 
 /// Reads `deploy.labels`, and with `--traefik-routes` also `labels`.
-pub(super) fn read(project: &mut Project<'_>, name: &str, service: &Node) -> Labels {
+pub(super) fn read(project: &mut Project<'_>, name: &str, service: &Node, requires_enable: bool) -> Labels {
     let mut all = traefik_labels(Some(service));
     if !project.options.traefik_routes
         && let Some((at, _)) = std::mem::take(&mut all).into_values().min()
     {
-        project.note(at, "Traefik labels outside `deploy` become routes only with `--traefik-routes`");
+        project.risk(at, "Traefik labels outside `deploy` become routes only with `--traefik-routes`");
     }
     all.extend(traefik_labels(service.get("deploy")));
     let mut labels = Labels::default();
-    if all.get("enable").is_some_and(|(_, value)| !is_true(value)) {
+    if !is_enabled(project, &all, requires_enable) {
         return labels;
     }
+    check_routers(project, &all);
 
     first_version::apply_defaults(&mut all);
     for (key, (at, value)) in all {
@@ -84,6 +88,40 @@ pub(super) fn read(project: &mut Project<'_>, name: &str, service: &Node) -> Lab
         labels.http.services.remove(first_version::DEFAULT_SEGMENT);
     }
     labels
+}
+
+fn is_enabled(project: &mut Project<'_>, all: &RawLabels, requires_enable: bool) -> bool {
+    if let Some((_, value)) = all.get("enable") {
+        return is_true(value);
+    }
+
+    if let Some((_, (at, _))) = all.iter().find(|(key, _)| key.ends_with(".rule")) {
+        let text = if requires_enable {
+            "as in Traefik with `exposedByDefault=false`, the service gets no route without `traefik.enable=true`"
+        } else {
+            "the router becomes a public route, although Traefik may ignore it; set `traefik.enable` to `true` or `false`"
+        };
+        project.risk(*at, text);
+    }
+    !requires_enable
+}
+
+fn check_routers(project: &mut Project<'_>, all: &RawLabels) {
+    let find = |part: &str| all.iter().find(|(key, _)| key.contains(part)).map(|(_, (at, _))| *at);
+    let of_first_version =
+        all.iter().find(|(key, _)| key.ends_with("frontend.rule") && !key.contains(".routers."));
+
+    // Each version ignores the other's router, which may lack the access rules.
+    if let Some((_, (at, _))) = of_first_version.filter(|_| find("http.routers.").is_some()) {
+        let hint = format!("remove the labels of the version that you do not run; {KEEP_TRAEFIK}");
+        project.error(*at, "the service has routers for Traefik 1 and for a later version", hint);
+    }
+
+    let has_other_use =
+        [".rule", "http.services.", ".middlewares."].into_iter().any(|part| find(part).is_some());
+    if let Some(at) = find("enable").or(find(".services.")).filter(|_| !has_other_use) {
+        project.risk(at, "the service gets no route, because its labels have no router with a `Host` rule");
+    }
 }
 
 /// Adds a label to its object. `scope` is the service of a label that was upgraded from Traefik 1.
@@ -147,7 +185,7 @@ fn report_other(project: &mut Project<'_>, at: Span, key: &str, value: &str) {
 
     // Traefik reads any other label only in a constraint, which may select an instance that is not public.
     let text = format!("{shown} is ignored: every ingress node serves every route");
-    if key.contains("public") || value.contains("public") {
+    if matches!(value, "public" | "traefik-public") || (key.ends_with(".public") && is_true(value)) {
         project.note(at, text);
     } else {
         project.risk(at, text + ", so a private service needs `ipallowlist`");
@@ -158,8 +196,7 @@ pub(super) fn is_true(value: &str) -> bool {
     matches!(value.to_ascii_lowercase().as_str(), "true" | "t" | "1")
 }
 
-/// Returns the labels by their key in lowercase, without `traefik.`.
-fn traefik_labels(holder: Option<&Node>) -> BTreeMap<String, (Span, String)> {
+fn traefik_labels(holder: Option<&Node>) -> RawLabels {
     let entries = holder.and_then(|it| it.get("labels")).map(Node::entries).unwrap_or_default();
     let labels = entries.iter().filter_map(|(key, value)| {
         let name = key.text.trim().to_ascii_lowercase().strip_prefix("traefik.")?.to_owned();

@@ -3,7 +3,6 @@
 use jobspec::yaml::quote;
 use proto::model::route::parse_network;
 use proto::model::{ForwardAuth, RedirectRule, Route, RouteTls};
-use proto::names::suggest_name;
 
 use super::headers;
 use super::labels::{Object, Objects, is_true, local_name};
@@ -85,11 +84,15 @@ fn apply_option(
         ("stripprefix.prefixes", _) if !route.strip_prefix && route.path != "/" => {
             // Traefik removes the first prefix that a request has.
             let first = values.iter().find(|it| it.starts_with(&route.path) || route.path.starts_with(**it));
-            first.filter(|prefix| prefix.trim_end_matches('/') == route.path)?;
+            if first.filter(|prefix| prefix.trim_end_matches('/') == route.path)?.ends_with('/') {
+                project
+                    .note(middleware.at, format!("`{}` is stripped even without a final slash", route.path));
+            }
             route.strip_prefix = true;
         }
         ("basicauth.users" | "basicauth.usersfile", _) if route.basic_auth.is_none() => {
-            let secret = suggest_name(&format!("{}-{name}", project.info.name));
+            let secret =
+                project.secret_name(middleware.at, "middleware", &format!("{}-{name}", project.info.name));
             let text = format!(
                 "the users of {} come from a secret: run `minijob secret set {secret}` with one `USER:PASSWORD` or `USER:BCRYPT` per line; MD5 and SHA-1 hashes do not work",
                 quote(name)

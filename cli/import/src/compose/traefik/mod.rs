@@ -9,10 +9,13 @@ mod first_version;
 mod headers;
 mod labels;
 mod middlewares;
+mod own_settings;
 mod refusal;
 mod router;
 mod rule;
 mod tcp;
+
+use std::collections::BTreeSet;
 
 use entry_points::EntryPoints;
 use jobspec::yaml::quote;
@@ -38,6 +41,7 @@ struct Candidate<'l> {
 
 /// Adds the routes of all services, and the ports that they forward to.
 pub(super) fn add_routes(project: &mut Project<'_>, services: &mut Services, root: &Node) {
+    let requires_enable = own_settings::requires_enable_label(root);
     let mut all = Vec::new();
     for (task, service) in services.iter() {
         let node = root.get("services").and_then(|all| all.get(&service.name));
@@ -47,21 +51,29 @@ pub(super) fn add_routes(project: &mut Project<'_>, services: &mut Services, roo
             let hint = "move the labels to `labels`, so that no middleware is missed";
             project.error(file.at, "`label_file` cannot be used with `--traefik-routes`", hint);
         }
-        all.extend(node.map(|node| (task.clone(), labels::read(project, task, node))));
+        all.extend(node.map(|node| (task.clone(), labels::read(project, task, node, requires_enable))));
     }
+    report_shared_backends(project, &all);
 
     let entry_points = EntryPoints::of(services);
     let defined = defined_middlewares(&all, |labels| &labels.http);
     let candidates = candidates(project, &all, &defined, &entry_points);
-    if let Some(first) = candidates.iter().map(|it| it.router.at).min() {
-        check_static_configuration(project, root, first);
-    }
     for candidate in &candidates {
         if let Some(service) = services.get_mut(candidate.task)
             && let Err(refusal) = add_route(project, candidate, &candidates, &defined, service)
         {
             refuse(project, candidate.name, candidate.router.at, refusal);
         }
+    }
+
+    if let Some(first) = candidates.iter().map(|it| it.router.at).min() {
+        let mut routes = services.values().flat_map(|service| &service.routes);
+        own_settings::check(
+            project,
+            root,
+            first,
+            routes.any(|(_, route)| route.tcp.is_none() && is_plain(route)),
+        );
     }
 
     let defined = defined_middlewares(&all, |labels| &labels.tcp);
@@ -133,19 +145,18 @@ fn defined_middlewares(all: &[(String, Labels)], section: fn(&Labels) -> &Sectio
     defined
 }
 
-/// An entry point can add middlewares to all its routers. The file shows that only if it also runs Traefik.
-fn check_static_configuration(project: &mut Project<'_>, root: &Node, first_router: Span) {
-    let adds_middlewares = |text: &str| {
-        let text = text.to_ascii_lowercase().replace('_', ".");
-        text.split_whitespace()
-            .any(|word| word.contains("entrypoints.") && word.contains(".http.middlewares"))
-    };
-    if let Some(node) = root.find_text(&adds_middlewares) {
-        let hint = format!("list them in the `middlewares` label of each router; {KEEP_TRAEFIK}");
-        project.error(node.at, "the middlewares of a Traefik entry point cannot be translated", hint);
+/// Traefik balances the requests over all services whose labels use one name.
+fn report_shared_backends(project: &mut Project<'_>, all: &[(String, Labels)]) {
+    let mut seen = BTreeSet::new();
+    for (name, backend) in all.iter().flat_map(|(_, labels)| &labels.http.services) {
+        if name != first_version::DEFAULT_SEGMENT && !seen.insert(name) {
+            let text = format!(
+                "several services define the Traefik service {}, but a route leads to only one of them",
+                quote(name)
+            );
+            project.risk(backend.at, text);
+        }
     }
-    let text = "Traefik labels become routes, which the nodes in `minijob ingress enable` serve; Traefik's own configuration, such as certificates and the middlewares of its entry points, does not apply";
-    project.needs(first_router, "an ingress node", text);
 }
 
 fn add_route(
@@ -166,7 +177,7 @@ fn add_route(
     let mut route = candidate.route.clone();
     let mut backend = labels.services.values().next();
     if candidate.is_excluded {
-        project.note(router.at, format!("{} answers with 403, because the rule excludes it", route.name()));
+        project.risk(router.at, format!("{} answers with 403, because the rule excludes it", route.name()));
     } else if router.get("service") == Some("noop@internal") {
         middlewares::apply(project, router, defined, &mut route)?;
         if !route.redirect_rules.is_empty() {
@@ -184,6 +195,7 @@ fn add_route(
     }
 
     note_prefix(project, router, &route);
+    report_trailing_slash(project, candidate, all);
     let target = backend::target_port(backend, service)?;
     backend::attach(service, router.at, target, route)
 }
@@ -211,13 +223,15 @@ fn is_replaced(project: &mut Project<'_>, candidate: &Candidate<'_>, all: &[Cand
     let is_tls_twin = |other: &Candidate<'_>| {
         !other.is_excluded && other.route.exact == route.exact && !is_plain(&other.route)
     };
-    let is_replaced = is_plain(route) && same_path.any(is_tls_twin);
-    if is_replaced {
-        let text =
-            format!("the router {} is replaced by a redirect from HTTP to HTTPS", quote(candidate.name));
+    let Some(twin) = same_path.find(|other| is_plain(route) && is_tls_twin(other)) else { return false };
+
+    let text = format!("the router {} is replaced by a redirect from HTTP to HTTPS", quote(candidate.name));
+    if twin.task == candidate.task {
         project.note(candidate.router.at, text);
+    } else {
+        project.risk(candidate.router.at, format!("{text}, which leads to {}", quote(twin.task)));
     }
-    is_replaced
+    true
 }
 
 /// Returns whether the router of `candidate` excludes the paths of a route.
@@ -267,6 +281,25 @@ fn note_prefix(project: &mut Project<'_>, router: &Object, route: &Route) {
         project.risk(router.at, text);
     } else {
         project.note(router.at, text);
+    }
+}
+
+/// In Traefik, the prefix `/pub/` leaves `/pub` to a broader router, which may protect it.
+fn report_trailing_slash(project: &mut Project<'_>, candidate: &Candidate<'_>, all: &[Candidate<'_>]) {
+    let Route { host, path, .. } = &candidate.route;
+    let rule = candidate.router.get("rule").unwrap_or_default().replace('"', "`");
+    let is_broader = |other: &&Candidate<'_>| {
+        other.route.host == *host
+            && other.route.path != *path
+            && router::covers(&other.route, &candidate.route)
+    };
+
+    if let Some(other) = all.iter().find(is_broader).filter(|_| rule.contains(&format!("`{path}/`"))) {
+        let text = format!(
+            "`{path}` without a final slash also takes this route, and skips the rules of the router {}",
+            quote(other.name)
+        );
+        project.risk(candidate.router.at, text);
     }
 }
 

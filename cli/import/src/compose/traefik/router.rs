@@ -37,9 +37,21 @@ pub(super) fn routes(
     }
 
     let has_tls = has_tls(router, entry_points)?;
+    for other in
+        router.list("entrypoints").into_iter().filter(|it| !matches!(entry_points.port(it), Some(80 | 443)))
+    {
+        project.risk(
+            router.at,
+            format!("the entry point {} is left out: routes use only ports 80 and 443", quote(other)),
+        );
+    }
+
     let rule = router.get("rule").unwrap_or_default();
     if has_tls == Some(false) && !rule.contains("Path") && middlewares::redirects_to_https(router, defined) {
-        let text = format!("the router {} is not needed: routes redirect HTTP to HTTPS", quote(name));
+        let text = format!(
+            "the router {} is not needed: routes redirect HTTP to HTTPS, but a host without a route gets a 404",
+            quote(name)
+        );
         project.inform(router.at, text);
         return Ok(routes);
     }
@@ -60,7 +72,8 @@ pub(super) fn routes(
 
         for path in &alternative.excluded {
             let excluded = with_path(Route { tls: route.tls.clone(), ..Route::new(&route.host) }, *path);
-            if covers(&excluded, &route) {
+            // Traefik compares characters, not segments.
+            if covers(&excluded, &route) || (!path.is_exact && route.path.starts_with(path.text)) {
                 return Err(unsupported());
             }
             if covers(&route, &excluded) {
@@ -123,17 +136,34 @@ fn tls(project: &mut Project<'_>, router: &Object, host: &str, has_tls: Option<b
         return RouteTls::None;
     }
     if has_tls.is_none() {
-        let text = "a router without `tls` and `entrypoints` is served over HTTPS; for plain HTTP, set `entrypoints` to `web`";
+        let text = "the router does not say whether it uses TLS, so it is served over HTTPS; for plain HTTP, set `tls` to `false`";
         project.risk(router.at, text);
     }
 
-    let Some(domain) = domain else { return RouteTls::Auto };
+    let Some(domain) = domain else {
+        if may_need_dns_challenge(router, host) {
+            let text = "the ingress gets a certificate only for a host that the internet reaches on port 80; for a DNS challenge, see `minijob init wildcard-tls`";
+            project.risk(router.at, text);
+        }
+        return RouteTls::Auto;
+    };
     let [certificate, key] = ["cert", "key"].map(|kind| suggest_name(&format!("{kind}-{domain}")));
     let text = format!(
         "the ingress cannot order a certificate for {host}: store one with `minijob secret set {certificate}`, and its key as `{key}`"
     );
     project.needs(router.at, format!("the secrets {certificate} and {key}"), text);
     RouteTls::Secrets { certificate, key }
+}
+
+/// The labels have only the name of a certificate resolver, and not its challenge.
+fn may_need_dns_challenge(router: &Object, host: &str) -> bool {
+    const PRIVATE_DOMAINS: [&str; 6] = [".lan", ".local", ".localhost", ".internal", ".home", ".home.arpa"];
+    const RESOLVER_WORDS: [&str; 4] = ["dns", "cloudflare", "route53", "wildcard"];
+    let resolver = router.get("tls.certresolver").unwrap_or_default().to_ascii_lowercase();
+
+    PRIVATE_DOMAINS.iter().any(|domain| host.ends_with(domain))
+        || RESOLVER_WORDS.iter().any(|word| resolver.contains(word))
+        || router.options.iter().any(|(key, value)| key.starts_with("tls.domains") && value.contains('*'))
 }
 
 /// Checks the options of a router, and returns whether it uses TLS. `None` means that this depends on Traefik's own

@@ -337,3 +337,49 @@ fn labels_of_the_first_version_keep_their_protections() {
     assert!(site.sticky && site.basic_auth.is_none() && site.allow_ips == api.allow_ips, "{site:?}");
     assert_eq!((site.name().as_str(), site.port.as_deref()), ("a.x", Some("web-80")));
 }
+
+#[test]
+fn router_that_traefik_hides_does_not_become_public() {
+    let hidden = "command: --providers.swarm.exposedByDefault=false";
+    assert_eq!(group(convert(&[PORT, RULE], hidden)).routes, []);
+    assert_eq!(group(convert(&[PORT, RULE, "enable=true"], hidden)).routes.len(), 1);
+
+    for flag in ["--entrypoints.web.http.tls.options=mtls@file", "--entrypoints.web.address=:8081"] {
+        let converted =
+            convert(&[PORT, RULE, "http.routers.web.entrypoints=web"], &format!("command: '{flag}'"));
+        assert!(converted.jobs.is_err(), "{flag}");
+    }
+    assert_refused(&["frontend.rule=Host:a.example"], "for Traefik 1 and for a later version");
+    assert_refused(
+        &["http.routers.web.rule=Host(`a.x`) && PathPrefix(`/api`) && !PathPrefix(`/ap`)"],
+        "its rule",
+    );
+}
+
+#[test]
+fn differences_in_access_and_availability_are_risks() {
+    let risks = |labels: &[&str], flag: &str| {
+        let notes = convert(labels, &format!("command: '{flag}'")).notes;
+        String::from_iter(notes.into_iter().filter(|note| note.is_risk).map(|note| note.text))
+    };
+    let secure = [PORT, RULE, "enable=true", "http.routers.web.tls=true"];
+    assert_eq!(risks(&secure, "--entrypoints.web.http.redirections.entrypoint.to=websecure"), "");
+    assert!(risks(&[PORT, RULE], "x").contains("`traefik.enable`"));
+    assert!(risks(&["enable=true"], "x").contains("gets no route"));
+
+    for (label, flag, expected) in [
+        ("enable=true", "--providers.swarm.constraints=Label(a)", "constraints are ignored"),
+        (
+            "http.routers.web.tls=false",
+            "--entrypoints.web.http.redirections.entrypoint.to=s",
+            "without encryption",
+        ),
+        ("http.routers.web.entrypoints=websecure,federation", "x", "`federation` is left out"),
+        ("http.routers.web.tls.domains[0].sans=*.example", "x", "DNS challenge"),
+        ("http.routers.open.rule=Host(`a.example`) && PathPrefix(`/pub/`)", "x", "without a final slash"),
+        ("tags=non-public", "x", "needs `ipallowlist`"),
+    ] {
+        let found = risks(&[&secure[..], &[label]].concat(), flag);
+        assert!(found.contains(expected), "{label}: {found}");
+    }
+}
