@@ -55,9 +55,6 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the answer to a ping before the client tries the next server.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Exceeds the HTTP/2 windows of all streams together, so that a stream without a reader blocks no other one.
-const CONNECTION_WINDOW: u32 = 1 << 30;
-
 /// A connection to one server that authenticates each request.
 pub type Client = InterceptedService<Channel, Bearer>;
 
@@ -90,6 +87,7 @@ pub struct Servers {
     context: Option<String>,
     /// Whether stale reads from a follower are allowed.
     stale: bool,
+    reuses_connections: bool,
     /// The most recently used connection and the index of its server in `addresses`.
     current: Mutex<Option<(usize, Client)>>,
 }
@@ -154,6 +152,12 @@ impl Servers {
         Self { key_connector: Some(KeyConnector::new(Keys::new(secrets))), token: None, ..self }
     }
 
+    /// Gives each request a connection of its own, so that a stream without a reader blocks no other one.
+    #[must_use]
+    pub fn with_separate_connections(self) -> Self {
+        Self { reuses_connections: false, ..self }
+    }
+
     /// Returns the path of the token file, if the token was read from one and is not from `token create`.
     #[must_use]
     pub fn token_file(&self) -> Option<&Path> {
@@ -208,6 +212,7 @@ impl Servers {
             key_connector: None,
             context,
             stale,
+            reuses_connections: true,
             current: Mutex::new(None),
         })
     }
@@ -322,14 +327,15 @@ impl Servers {
     }
 
     async fn client(&self, index: usize) -> Result<Client, tower::BoxError> {
-        if let Some((_, client)) = self.lock().as_ref().filter(|(current, _)| *current == index) {
+        if let Some((_, client)) =
+            self.lock().as_ref().filter(|(current, _)| *current == index && self.reuses_connections)
+        {
             return Ok(client.clone());
         }
         let address = &self.addresses[index];
         let endpoint = Endpoint::from_shared(format!("http://{}", address.host_and_port()))?
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
-            .initial_connection_window_size(CONNECTION_WINDOW)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT);
         let channel = match (&self.key_connector, &self.trust, &self.pinned_ca) {

@@ -58,6 +58,11 @@ fn token_alone_forwards_a_port_through_a_failover() {
     assert!(run("port-forward db 0:4652", "", 1).contains("does not listen"));
     let forward = Daemon::spawn(command(&cluster, "port-forward db 8080:80"));
 
+    // Nobody reads the echo, so this connection fills all buffers in both directions.
+    let mut stalled = connect(&cluster, "n1").into_inner();
+    stalled.set_write_timeout(Some(std::time::Duration::from_secs(2))).expect("a valid timeout");
+    while stalled.write(&[b'\n'; 1 << 16]).is_ok() {}
+
     let mut connection = connect(&cluster, "n1");
     let (mut writer, sent, mut echo) =
         (connection.get_ref().try_clone().expect("a socket"), "line\n".repeat(200_000), String::new());

@@ -20,6 +20,9 @@ use tonic::Streaming;
 use super::{EXEC_CHUNK_BYTES, OutputSender, aborted, not_started, send};
 use crate::names::LocalAllocs;
 
+/// While a service takes no data, the agent cannot notice that the caller has disconnected.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+
 pub(super) async fn run(
     allocs: &LocalAllocs,
     id: AllocId,
@@ -95,7 +98,9 @@ async fn to_caller(mut service: ReadHalf<'_>, up: &OutputSender) -> io::Result<(
 async fn to_service(down: &mut Streaming<ExecInput>, mut service: WriteHalf<'_>) -> io::Result<()> {
     while let Ok(Some(input)) = down.message().await {
         match input.kind {
-            Some(exec_input::Kind::Stdin(bytes)) => service.write_all(&bytes).await?,
+            Some(exec_input::Kind::Stdin(bytes)) => {
+                tokio::time::timeout(STALL_TIMEOUT, service.write_all(&bytes)).await??
+            }
             Some(exec_input::Kind::StdinEnd(_)) => return service.shutdown().await,
             _ => {}
         }
