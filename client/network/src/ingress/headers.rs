@@ -266,8 +266,10 @@ fn is_forged(name: &str, is_from_trusted_proxy: bool) -> bool {
     }
 
     let names_origin = name.starts_with("x-forwarded-") || ["forwarded", "x-real-ip"].contains(&name);
-    // Some frameworks replace the path with the first two, and CGI turns the last into `HTTP_PROXY`.
-    ["x-original-url", "x-rewrite-url", "proxy"].contains(&name) || (names_origin && !is_from_trusted_proxy)
+    // Some frameworks replace the path with the first two, and gunicorn with the others. Either bypasses a route's rules.
+    let changes_path = ["x-original-url", "x-rewrite-url", "script-name", "path-info"].contains(&name);
+    // CGI turns `Proxy` into `HTTP_PROXY`.
+    changes_path || name == "proxy" || (names_origin && !is_from_trusted_proxy)
 }
 
 pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {

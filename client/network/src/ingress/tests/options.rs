@@ -260,3 +260,13 @@ async fn request_fails_closed_and_is_reported_if_its_approval_is_unavailable() {
     let problem = fixture.ingress.routes.load().auth_problem().unwrap();
     assert!(problem.contains("no service has the name misspelled"), "{problem}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_route_can_set_a_header_that_changes_the_path() {
+    let fixture =
+        Fixture::with(|route| route.request_headers = [("path_info".into(), "/own".into())].into()).await;
+    let forged = "SCRIPT_NAME: /forged\r\nScript-Name: /forged\r\nPATH_INFO: /forged\r\n";
+
+    let (forwarded, ..) = fixture.exchange(&request("GET /", forged), OK).await;
+    assert!(forwarded.contains("/own") && !forwarded.contains("forged"), "{forwarded}");
+}
