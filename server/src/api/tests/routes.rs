@@ -66,6 +66,7 @@ fn every_http_write_accepts_a_request_id_unless_documented() {
         paths,
         [
             "/v1/servers/{name}",
+            "/v1/namespaces/remove",
             "/v1/volumes/{target}/accept",
             "/v1/volumes/{target}/copy",
             "/v1/volumes/{target}/finish",
