@@ -116,8 +116,13 @@ async fn catalog_precedes_the_assignments_and_reaches_agents_without_any() {
     assert!(matches!(one.catalog[..], [Update::Reset(_), Update::Node(..)]), "{:?}", one.catalog);
     fixture.put("web", 1).await;
     one.receive_until("the allocation is assigned", |agent| !agent.to_run().is_empty()).await;
+    // The group comes first if the job is announced before its placement.
     assert!(
-        matches!(one.catalog[2..], [Update::Node(..), Update::Group(..), Update::Copy(..)]),
+        matches!(
+            one.catalog[2..],
+            [Update::Node(..), Update::Group(..), Update::Copy(..)]
+                | [Update::Group(..), Update::Node(..), Update::Copy(..)]
+        ),
         "{:?}",
         one.catalog
     );
