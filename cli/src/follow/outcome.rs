@@ -146,9 +146,12 @@ pub(super) fn start_failure(alloc: &AllocView) -> AllocFailure {
     }
 
     let mut checks = alloc.tasks.iter().filter_map(|task| task.health.as_ref());
-    let message = match checks.find(|check| !check.is_passing()) {
-        Some(check) => format!("not healthy within `healthy_deadline`: {}", check.message),
-        None => "its tasks did not start in time".to_owned(),
+    // The deadline can also fall into the start of the next attempt.
+    let crashed = alloc.tasks.iter().find(|task| failed_exit(task).is_some());
+    let message = match (checks.find(|check| !check.is_passing()), crashed) {
+        (Some(check), _) => format!("not healthy within `healthy_deadline`: {}", check.message),
+        (None, Some(task)) => return crash_loop_failure(alloc, task),
+        (None, None) => "its tasks did not start in time".to_owned(),
     };
     AllocFailure { message, reason: None, ..alloc_failure(alloc) }
 }
