@@ -1,7 +1,9 @@
 //! A simulated host: a network namespace with an address, a directory, and optionally a server and an agent.
 
 use std::fs::OpenOptions;
+use std::io::Read as _;
 use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -125,9 +127,16 @@ impl Host {
     /// Like [`Self::install`], with another binary than the one under test.
     pub fn install_from(&mut self, binary: &Path, build: &str) {
         let (fresh, path) = (self.dir.join("fresh"), self.dir.join("minijob"));
-        std::fs::copy(binary, &fresh).expect("copy the binary");
+        let mut source = std::fs::File::open(binary).expect("open the binary");
+        let mut file =
+            OpenOptions::new().write(true).create_new(true).mode(0o755).open(&fresh).expect("writable");
+
+        // All hosts share one disk. The delayed write-back of several binaries would stall every server at once.
+        while std::io::copy(&mut (&mut source).take(4 << 20), &mut file).expect("copy the binary") > 0 {
+            file.sync_data().expect("sync the binary");
+        }
+
         // The loader ignores bytes after the last ELF section.
-        let mut file = OpenOptions::new().append(true).open(&fresh).expect("open the binary");
         file.write_all(build.as_bytes()).expect("append to the binary");
         std::fs::rename(&fresh, &path).expect("replace the binary");
         self.program = Some(path);

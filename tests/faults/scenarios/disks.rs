@@ -52,6 +52,25 @@ fn slow_follower_disks_do_not_depose_the_leader() {
     assert!(!cluster.logs().contains("lost leadership"), "the leader must not step down");
 }
 
+/// The candidate and then the voter must sync the vote, which takes much longer here than the first election waits.
+#[test]
+#[ignore = "half a minute: tests/run --long faults"]
+fn servers_with_slow_disks_elect_a_leader() {
+    let mut cluster = Cluster::new(3, 3);
+    let disks: Vec<_> = cluster.hosts.iter_mut().map(SlowSyncs::prepare).collect();
+    cluster.bootstrap();
+    let leader = cluster.leader();
+    let elections = |cluster: &Cluster| cluster.logs().matches("became the leader").count();
+
+    disks.iter().for_each(|disk| disk.set_delay(Duration::from_millis(800)));
+    cluster.stop_server(leader, nix::sys::signal::Signal::SIGKILL);
+
+    let before = elections(&cluster);
+    until(LONG_TIMEOUT, "another server is the leader", || {
+        (elections(&cluster) > before).then_some(()).ok_or("none is".to_owned())
+    });
+}
+
 /// A leader with a nearly full disk rejects writes, so it transfers leadership to a server with free space.
 /// No command fails, and leadership does not move back. If all disks are nearly full, the leader stays and
 /// rejects writes with the reason.

@@ -37,6 +37,9 @@ pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// it receives no requests, it would otherwise miss its successor's election and compete with it.
 const ABSTENTION_TIMEOUTS: u32 = 3;
 
+/// How often the wait for an election doubles. With the default timings, it grows to about 13 s.
+const MAX_DOUBLINGS: u32 = 5;
+
 /// Starts elections and answers the pre-vote requests of other servers. Cheap to clone.
 pub(crate) struct Elections<M: Fsm> {
     pub(super) own_id: u64,
@@ -103,10 +106,18 @@ impl<M: Fsm> Elections<M> {
             };
             let changed = match pause {
                 None => metrics.changed().await,
-                // Always sleep for the full delay after a pre-vote, or two candidates could keep interrupting
+                // Only a new leader ends the delay after a pre-vote, or two candidates could keep interrupting
                 // each other.
                 Some(pause) if step == ElectionStep::PreVote => {
-                    sleep(pause).await;
+                    let elected = metrics.wait_until(|now| now.vote.committed && now.vote != vote);
+                    if let Ok(Err(_)) = timeout(pause, elected).await {
+                        return;
+                    }
+
+                    // The new leader's first contact may not have been recorded yet.
+                    if metrics.borrow_watched().vote != vote {
+                        sleep(self.timings.heartbeat / 4).await;
+                    }
                     Ok(())
                 }
                 Some(pause) => timeout(pause, metrics.changed()).await.unwrap_or(Ok(())),
@@ -158,12 +169,13 @@ impl<M: Fsm> Elections<M> {
     }
 
     /// Runs a pre-vote and starts an election if a quorum grants it. Returns how long to wait for the result,
-    /// or `None` if no election was started. The wait grows with the number of `failed` elections, because with
+    /// or `None` if no election was started. The wait doubles with each of the `failed` elections, because with
     /// slow disks each retry would otherwise cancel an election that is about to succeed.
     async fn pre_vote(&self, voters: &Voters, failed: u32) -> Option<Duration> {
         let time_limit = self.timings.vote_timeout();
         let has_quorum = self.wins_pre_vote(voters).await;
-        let election_wait = time_limit / 4 + jitter(time_limit * 3 / 4) + time_limit * failed.min(2);
+        let backoff = time_limit * (2_u32.pow(failed.min(MAX_DOUBLINGS)) - 1);
+        let election_wait = time_limit / 4 + jitter(time_limit * 3 / 4) + backoff;
         if !(has_quorum
             && self.contact.try_become_candidate(self.own_id, self.timings.election_min, election_wait))
         {
