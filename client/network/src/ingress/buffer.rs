@@ -41,12 +41,13 @@ impl Buffered {
     /// Reads a body in the background, as fast as it arrives. No part waits for a later one, so streams keep working.
     pub(super) fn read_ahead(
         body: impl Body<Data = Bytes, Error = io::Error> + Unpin + Send + 'static,
-        queue: Queue,
+        mut queue: Queue,
     ) -> Self {
         let remaining = body.size_hint().exact();
         let (sender, mut receiver) = mpsc::channel(1);
         tokio::spawn(async move {
-            if let Err(error) = relay(body, queue, &sender).await {
+            // The space stays taken until the client reads on. Otherwise each of its next responses would fill it again.
+            if let Err(error) = relay(body, &mut queue, &sender).await {
                 sender.send(Err(error)).await.ok();
             }
         });
@@ -79,12 +80,14 @@ impl fmt::Debug for Buffered {
 }
 
 /// Passes a body to its client through a queue. While the queue is full, the sender of the body waits for the client.
+/// That occupies a worker, so it fails for a client that already keeps other senders waiting.
 async fn relay(
     mut body: impl Body<Data = Bytes, Error = io::Error> + Unpin,
-    mut queue: Queue,
+    queue: &mut Queue,
     client: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let mut is_full = false;
+    let mut overflow = None;
     loop {
         tokio::select! {
             biased;
@@ -98,16 +101,22 @@ async fn relay(
                 let bytes = frame?.into_data().unwrap_or_default();
 
                 // A client that keeps up needs no disk.
-                match client.try_reserve().ok().filter(|_| queue.is_empty()) {
-                    Some(slot) => slot.send(Ok(bytes)),
-                    None => is_full = queue.push(&bytes).await.is_err(),
+                if let Some(slot) = client.try_reserve().ok().filter(|_| queue.is_empty()) {
+                    slot.send(Ok(bytes));
+                    continue;
+                }
+
+                let Err(error) = queue.push(&bytes).await else { continue };
+                is_full = true;
+                if error.kind() == io::ErrorKind::QuotaExceeded && overflow.is_none() {
+                    overflow = Some(queue.overflow()?);
                 }
             }
         }
     }
 
     // This frees the connection to the copy.
-    drop(body);
+    drop((body, overflow));
     while !queue.is_empty() {
         let Ok(slot) = client.reserve().await else { break };
         slot.send(Ok(queue.pop().await?));

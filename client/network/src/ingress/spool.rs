@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use pool::{Owner, Permit, Pool};
 use proto::ids::random_u64;
 use rustix::fs::{AtFlags, Mode, OFlags};
@@ -21,6 +22,10 @@ const UPLOAD_CAPACITY: usize = 9 << 10;
 /// Responses have their own, smaller space, because a client can fill it without sending anything.
 const RESPONSE_CAPACITY: usize = 2 << 10;
 const CLIENT_SHARES: usize = 8;
+/// The disk space of one response in MiB. Two large downloads leave their client enough space for pages.
+const RESPONSE_MAX: usize = 96;
+/// The responses of one client that may keep a copy waiting. Of gunicorn's usual three workers, one stays free.
+const OVERFLOWS_PER_CLIENT: usize = 2;
 /// The files leave this percentage of the disk free, up to [`MAX_RESERVE`], because the node's volumes may be on it too.
 const RESERVE_PERCENT: u64 = 10;
 const MAX_RESERVE: u64 = 10 << 30;
@@ -38,6 +43,10 @@ pub(super) struct Space {
     directory: OwnedFd,
     pub(super) by_job: Pool,
     pub(super) by_client: Pool,
+    /// The disk space of one body in MiB.
+    body_max: usize,
+    /// The client of each body that has outgrown that client's space.
+    overflows: Mutex<Vec<Owner>>,
 }
 
 /// The bytes of one body that have been received, but not passed on.
@@ -54,6 +63,21 @@ pub(super) struct Queue {
     permits: Vec<[Permit; 2]>,
 }
 
+/// Allows a body to keep its sender waiting for the client.
+pub(super) struct Overflow {
+    space: Arc<Space>,
+    client: Owner,
+}
+
+impl Drop for Overflow {
+    fn drop(&mut self) {
+        let mut overflows = self.space.overflows.lock();
+        if let Some(index) = overflows.iter().position(|client| *client == self.client) {
+            overflows.swap_remove(index);
+        }
+    }
+}
+
 impl Spool {
     /// Creates the directory, and opens it for a process that is about to drop root. Its parent must be private.
     pub fn open(path: &Path) -> io::Result<Self> {
@@ -63,12 +87,16 @@ impl Spool {
 
         let uploads = Space {
             directory: directory.try_clone()?,
+            body_max: UPLOAD_CAPACITY,
+            overflows: Mutex::default(),
             by_job: Pool::new("MiB of buffered uploads", UPLOAD_CAPACITY),
             by_client: Pool::new("MiB of buffered uploads by client", UPLOAD_CAPACITY)
                 .with_shares(CLIENT_SHARES),
         };
         let responses = Space {
             directory,
+            body_max: RESPONSE_MAX,
+            overflows: Mutex::default(),
             by_job: Pool::new("MiB of buffered responses", RESPONSE_CAPACITY),
             by_client: Pool::new("MiB of buffered responses by client", RESPONSE_CAPACITY)
                 .with_shares(CLIENT_SHARES),
@@ -109,7 +137,34 @@ impl Queue {
         self.len() == 0
     }
 
+    /// Fails if the client already has its maximum of overflows.
+    pub(super) fn overflow(&self) -> io::Result<Overflow> {
+        let mut overflows = self.space.overflows.lock();
+        if overflows.iter().filter(|client| **client == self.client).count() >= OVERFLOWS_PER_CLIENT {
+            return Err(io::Error::other("the client has too many unread responses"));
+        }
+
+        overflows.push(self.client.clone());
+        Ok(Overflow { space: self.space.clone(), client: self.client.clone() })
+    }
+
+    /// Takes another MiB from the client's share.
+    fn charge_client(&self) -> io::Result<Permit> {
+        if self.permits.len() >= self.space.body_max {
+            return Err(io::ErrorKind::QuotaExceeded.into());
+        }
+
+        self.space.by_client.try_acquire(&self.client, 1).map_err(|exhausted| {
+            let is_own_use = exhausted.held >= self.space.body_max;
+            io::Error::new(
+                if is_own_use { io::ErrorKind::QuotaExceeded } else { io::ErrorKind::Other },
+                exhausted,
+            )
+        })
+    }
+
     /// Appends bytes. If the disk does not take them, this fails, but they stay queued in memory.
+    /// The error is `QuotaExceeded` if the cause is this client, and not the disk or other clients.
     pub(super) async fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.tail.extend_from_slice(bytes);
         if self.tail.len() < PART_BYTES {
@@ -118,7 +173,7 @@ impl Queue {
 
         let end = self.written + self.tail.len() as u64;
         while (self.permits.len() as u64) * MIB < end {
-            let of_client = self.space.by_client.try_acquire(&self.client, 1).map_err(io::Error::other)?;
+            let of_client = self.charge_client()?;
             let of_job = self.space.by_job.try_acquire(&self.job, 1).map_err(io::Error::other)?;
             self.space.in_directory(check_free_space).await?;
             self.permits.push([of_client, of_job]);

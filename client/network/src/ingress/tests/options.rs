@@ -223,6 +223,35 @@ async fn copy_finishes_a_buffered_response_before_its_client_unless_the_space_is
     }
 }
 
+#[tokio::test]
+async fn client_with_a_full_space_keeps_only_two_copies_waiting() {
+    let fixture = Fixture::with(|route| route.buffer = true).await;
+    let space = &fixture.ingress.spool.responses.by_client;
+    let owner = pool::Owner::Address([192, 0, 2, 1].into());
+    let _taken = Vec::from_iter(std::iter::from_fn(|| space.try_acquire(&owner, 1).ok()));
+    let length = 3 << 20;
+    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{}", "x".repeat(length));
+
+    // The second round shows that finished responses no longer count.
+    for _ in 0..2 {
+        let mut clients = Vec::new();
+        for waits in [true, true, false] {
+            let mut backend = fixture.backend().await;
+            clients.push((fixture.client(GET).await, waits));
+            read_header(&mut backend).await;
+            let response = response.clone();
+            let sent = tokio::spawn(async move { backend.write_all(response.as_bytes()).await });
+
+            assert_eq!(timeout(if waits { SECOND / 2 } else { 30 * SECOND }, sent).await.is_err(), waits);
+        }
+
+        for (mut client, has_waited) in clients {
+            let received = client.read_to_end(&mut Vec::new()).await.unwrap();
+            assert_eq!(received > length, has_waited);
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn buffered_stream_is_not_held_back_and_never_looks_complete_after_a_crash() {
     let fixture = Fixture::with(|route| route.buffer = true).await;
