@@ -200,6 +200,37 @@ pub fn surplus_logs(allocs: &[TerminalAlloc], free: Usage) -> Vec<TerminalAlloc>
     surplus
 }
 
+/// How long the ephemeral volumes of a service outlast their allocation. A user may notice only after an update that
+/// they held data.
+const KEEP_VOLUMES: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The allocations of one slot whose volumes are kept. With the running one, this is Swarm's `task-history-limit`.
+const KEEP_VOLUMES_PER_SLOT: usize = 4;
+
+/// Ephemeral volumes are kept only while this percentage of their disk is free.
+const KEEP_VOLUMES_FREE_PERCENT: u64 = 10;
+
+/// An ephemeral volume of a service's allocation that has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RetiredVolume {
+    pub name: String,
+    /// Identifies the slot, the task and the path.
+    pub mount: String,
+    pub retired_for: Duration,
+}
+
+/// Returns the index of the next volume to delete. `volumes` are in the order of their creation.
+///
+/// Call this again with fresh disk usage after each removal.
+#[must_use]
+pub fn surplus_volume(volumes: &[RetiredVolume], space: DiskSpace) -> Option<usize> {
+    let is_low = space.free < space.total / 100 * KEEP_VOLUMES_FREE_PERCENT;
+    volumes.iter().position(|volume| {
+        let of_mount = volumes.iter().filter(|other| other.mount == volume.mount).count();
+        is_low || volume.retired_for >= KEEP_VOLUMES || of_mount > KEEP_VOLUMES_PER_SLOT
+    })
+}
+
 /// Returns up to `count` allocations in the order in which they ended. These are deleted first when disk
 /// space is low.
 #[must_use]
@@ -337,5 +368,24 @@ mod tests {
         assert!(!is_expired(0, 0));
         assert!(!is_expired(86_400_000, 59_000));
         assert!(is_expired(-86_400_000, 60_000));
+    }
+
+    #[test]
+    fn retired_volumes_are_limited_by_age_number_and_free_space() {
+        let volume = |mount: &str, retired_for| RetiredVolume {
+            name: String::new(),
+            mount: mount.into(),
+            retired_for,
+        };
+        let space = |free| DiskSpace { free, total: 1000 };
+        let mut volumes = vec![volume("db", KEEP_VOLUMES / 2)];
+        volumes.extend(vec![volume("cache", Duration::ZERO); 4]);
+
+        assert_eq!(surplus_volume(&volumes, space(100)), None);
+        assert_eq!(surplus_volume(&volumes, space(99)), Some(0));
+        assert_eq!(surplus_volume(&[volume("db", KEEP_VOLUMES)], space(100)), Some(0));
+
+        volumes.push(volume("cache", Duration::ZERO));
+        assert_eq!(surplus_volume(&volumes, space(100)), Some(1), "another slot's volume stays");
     }
 }

@@ -18,8 +18,10 @@ pub struct Container {
     pub volumes: Vec<DockerVolume>,
     /// The volumes that have held data, so that an empty one must not take their place.
     pub volumes_with_data: Vec<String>,
-    /// The slot that keeps the container's anonymous volumes. `None` if they are removed with the container.
+    /// The slot that keeps the container's anonymous volumes. `None` if they are ephemeral.
     pub slot: Option<Slot>,
+    /// The ephemeral volumes of a service stay for a while after its allocation has ended.
+    pub is_service: bool,
     /// Whether other containers of the allocation must resolve this one by name, which requires a dedicated
     /// network.
     pub has_siblings: bool,

@@ -69,7 +69,7 @@ fn image_volume_is_kept_until_it_is_deleted_by_name() {
 }
 
 #[test]
-fn ephemeral_volume_survives_a_new_container_and_ends_with_its_allocation() {
+fn ephemeral_volume_survives_a_new_container_and_outlasts_four_allocations() {
     let docker = DockerDaemon::shared();
     let _netns = docker.enter();
     docker.image("e2e/volume:1", &json!({"Volumes": {"/data": {}}}));
@@ -91,7 +91,13 @@ fn ephemeral_volume_survives_a_new_container_and_ends_with_its_allocation() {
     let mount = exec("grep ' /data ' /proc/self/mountinfo");
     let volume = mount.split('/').skip_while(|part| *part != "volumes").nth(1).expect(&mount);
     let inspect = || docker.call(&format!("GET /volumes/{volume}"), &Value::Null);
-    inspect().expect("the volume exists");
+    for _ in 0..4 {
+        assert_eq!(cluster.run(&["restart", "cache"]).code, 0);
+    }
+    assert_eq!(exec("cat /data/rows"), "1\n", "a new allocation starts empty");
+    let retired = inspect().expect("the volume is kept");
+    assert!(format!("{retired:?}").contains("default/cache.0/cache:/data"), "{retired:?}");
+
     assert_eq!(cluster.run(&["stop", "--wait", "cache"]).code, 0);
     until(DEFAULT_TIMEOUT, "the volume is deleted", || inspect().err().ok_or("it exists".to_owned()));
 }

@@ -222,8 +222,9 @@ impl Shared {
             self.remove_sandbox(&client, alloc).await;
             // Most allocations have no network of their own. The periodic cleanup retries other failures.
             let _ = client.remove_network(&self.owner.network(alloc)).await;
-            self.remove_ephemeral_volumes(&client, self.owner.alloc_filter(alloc), |_| true).await?;
+            self.release_ephemeral_volumes(&client, alloc).await?;
             self.runs.forget(alloc).await;
+            self.sweep_retired_volumes(&client).await?;
         }
         Ok(())
     }

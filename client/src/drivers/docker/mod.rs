@@ -133,6 +133,7 @@ struct Shared {
     networks: Networks,
     images: Images,
     volume_claims: volumes::Claims,
+    retired_volumes: ephemeral_volumes::RetiredSince,
     sandbox_lock: tokio::sync::Mutex<()>,
     /// The logins that the servers have sent, by allocation and registry.
     logins: Mutex<BTreeMap<u64, BTreeMap<String, Auth>>>,
@@ -190,6 +191,7 @@ impl DockerDriver {
             networks: Networks::default(),
             images: Images::new(images),
             volume_claims: Mutex::default(),
+            retired_volumes: tokio::sync::Mutex::default(),
             logins: Mutex::default(),
             sandbox_lock: tokio::sync::Mutex::default(),
             preflight_lock: tokio::sync::Mutex::default(),
@@ -201,7 +203,7 @@ impl DockerDriver {
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().reattach_on_reconnect()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_orphans()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_dangling()));
-        tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_images()));
+        tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_unused()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().maintain_networks()));
         DockerDriver { shared, _background_tasks: token.drop_guard() }
     }

@@ -29,14 +29,17 @@ impl Shared {
         }
     }
 
-    /// Periodically removes unused images that the agent pulled.
-    pub(super) async fn sweep_images(self: Arc<Self>) {
+    /// Periodically removes unused images that the agent pulled, and retired volumes.
+    pub(super) async fn sweep_unused(self: Arc<Self>) {
         loop {
             tokio::time::sleep(IMAGE_GC_INTERVAL).await;
             let Ok(client) = self.daemon.client().await else { continue };
             if let Err(error) = self.images.sweep(&client, proto::time::now()).await {
                 // This marks the daemon as unavailable if the error was a transport error.
                 let _ = self.daemon.classify(error);
+            }
+            if let Err(error) = self.sweep_retired_volumes(&client).await {
+                tracing::debug!(%error, "cannot delete retired volumes");
             }
         }
     }

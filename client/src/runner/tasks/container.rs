@@ -55,6 +55,7 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
             group: spec.group_name.clone(),
             index: (!group.kind.is_per_node()).then_some(spec.index),
         }),
+        is_service: !group.kind.is_batch(),
         has_siblings: group.has_siblings(),
         job: format!("{}/{}", spec.namespace, spec.job),
         networks: if is_shared { Vec::new() } else { attachments(spec, [task_name]) },

@@ -13,7 +13,7 @@ pub(super) fn of_file(project: &mut Project<'_>, root: &Node) {
     for text in [
         "unlike in Swarm, service names carry only TCP and hide the client's address, and jobs of the namespace that are not stacks can connect to them",
         "unlike in Swarm, a service that you remove from the file is stopped, and a tag that has moved is deployed only with `--pull`",
-        "as in Swarm, an update, a failover and `minijob restart` delete the data in an image's `VOLUME`; mount a named volume there to keep it",
+        "as in Swarm, an update, a failover and `minijob restart` start an image's `VOLUME` empty; mount a named volume there to keep its data",
     ] {
         project.inform(Project::start(), text);
     }
@@ -96,7 +96,7 @@ pub(in crate::compose) fn of_services(project: &mut Project<'_>, services: &Serv
     );
     report(
         with_anonymous,
-        "as in Swarm, an anonymous volume is deleted by an update, a failover and `minijob restart`; give the volume a name to keep its data",
+        "as in Swarm, an anonymous volume starts empty after an update, a failover and `minijob restart`; give the volume a name to keep its data",
     );
     report(
         with_data,

@@ -282,7 +282,7 @@ fn stack_without_the_flag_gets_a_hint() {
 fn anonymous_volume_is_a_risk_unless_it_is_kept() {
     let is_reported = |keys| {
         let notes = convert(keys, "").notes;
-        notes.iter().any(|note| note.is_risk && note.text.contains("anonymous volume is deleted"))
+        notes.iter().any(|note| note.is_risk && note.text.contains("anonymous volume starts empty"))
     };
 
     assert!(is_reported("volumes: [/data]"));

@@ -71,7 +71,7 @@ impl Images {
     }
 
     /// Returns the free space of Docker's disk. If it cannot be determined, the disk is treated as not full.
-    async fn space(&self, client: &Docker) -> DiskSpace {
+    pub(crate) async fn space(&self, client: &Docker) -> DiskSpace {
         let root = client.info().await.ok().and_then(|info| info.docker_root_dir).unwrap_or_default();
         let disk_usage = self.0.config.disk_usage.clone();
         let space = tokio::task::spawn_blocking(move || disk_usage.read(Path::new(&root))).await;
