@@ -82,7 +82,7 @@ const RULES: &[Rule] = &[
         "applies only to `-- COMMAND`; set the value in the file instead"),
     Rule(Only("run, supervise"), With("command"), FILE_OPTIONS,
         "applies only to files, and cannot be used with `-- COMMAND`"),
-    Rule(Only("run, supervise"), With("command"), "--pull --push --docker-socket",
+    Rule(Only("run, supervise"), With("command"), "--pull --docker-socket",
         "applies only to containers, not to `-- COMMAND`"),
     Rule(Only("dev, plan"), Without("paths --file"), FILE_OPTIONS, NEEDS_FILES),
     Rule(Only("dev, plan"), Without("paths --file"), "--env-file --node --namespace --pull", NEEDS_FILES),

@@ -13,6 +13,7 @@ pub mod framing;
 pub mod fs;
 pub mod history;
 pub mod ids;
+pub mod images;
 pub mod ingress;
 pub mod key;
 pub mod links;

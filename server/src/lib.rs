@@ -12,6 +12,7 @@ pub mod cluster;
 mod errors;
 pub mod fsm;
 pub mod identity;
+mod image_copies;
 pub mod leader;
 mod limits;
 pub mod membership;

@@ -4,7 +4,7 @@ use jobspec::yaml::{self, Diagnostics, Node};
 
 use super::{Format, compose, monexec};
 
-const JOB_KEYS: [&str; 6] = ["name", "command", "image", "tasks", "groups", "jobs"];
+const JOB_KEYS: [&str; 7] = ["name", "command", "image", "build", "tasks", "groups", "jobs"];
 
 /// Detects the format of a file. With a syntax error, only the text before the error is considered. The
 /// fallback is a job file, whose parser gives the best error messages.

@@ -3,14 +3,13 @@
 //! [`compose`] and [`monexec`] convert those tools' files to jobs. A setting without an equivalent produces a
 //! [`Note`] and is never dropped silently. The converters do no I/O; the caller supplies referenced files.
 //!
-//! [`docker`] is the only module with I/O. It builds the images of a Compose project and replaces its running
+//! [`docker`] is the only module with I/O. It replaces a Compose project's running
 //! containers as [`take_over`] plans.
 
 pub mod compose;
 pub mod docker;
 mod duration;
 mod format;
-pub mod image_build;
 pub mod monexec;
 mod normalize;
 mod round_trip;

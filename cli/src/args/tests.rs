@@ -17,14 +17,13 @@ dev f                           | --json --data-dir --listen --ingress-http --na
 run f                           | JOB FILES SUBMIT --prune --pull --take-over --build --docker-socket --replace
 run f --wait                    | JOB FILES --timeout --check-version --message --exit-code --prune --pull --build --docker-socket --replace
 run f --detach                  | JOB FILES --check-version --message --prune --pull --build --docker-socket --replace
-run f --build                   | JOB FILES SUBMIT --prune --pull --take-over --push --docker-socket --replace
 run f --take-over               | JOB FORMATS --node --spread --traefik-routes --timeout --message --build --docker-socket --replace
 run -- c                        | JOB COMMAND SUBMIT --node --generate --replace
 run --generate -- c             | COMMAND --namespace --node
 validate f                      | --json FILES --explain
 convert f                       | --json FILES --check --alerts
 convert f --alerts              | --json FORMATS --spread --stack --traefik-routes
-plan f                          | JOB FILES --stale --exit-code --lose --lose-domain --pull --docker-socket --replace --prune
+plan f                          | JOB FILES --stale --exit-code --lose --lose-domain --pull --docker-socket --replace --prune --build
 plan f --lose n                 | JOB FILES --stale --lose-domain
 plan --lose n                   | READ --lose-domain --file
 supervise f                     | SUPERVISE FORMATS --json --docker-socket --log-level

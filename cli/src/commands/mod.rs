@@ -47,6 +47,7 @@ mod signal;
 mod start;
 mod status;
 mod stop;
+mod stream;
 mod supervise;
 pub mod token;
 mod top;

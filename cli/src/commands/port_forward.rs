@@ -7,18 +7,17 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use proto::error::{Error, Kind, io_message};
-use proto::wire::v1::{self, exec_end, exec_input, exec_output, exec_request};
+use proto::error::{Error, io_message};
+use proto::wire::v1::{self, exec_input, exec_output};
 use rustix::net::sockopt::set_socket_linger;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
-use super::exec::{INPUT_CHUNK_BYTES, Input, Output, QUEUE_MESSAGES, message};
+use super::exec::{INPUT_CHUNK_BYTES, Input, Output, message};
+use super::stream::{self, next};
 use super::target::{self, TaskName};
-use crate::api_client::{self, Client, Servers, with_servers};
+use crate::api_client::{Servers, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Stderr};
@@ -116,34 +115,11 @@ async fn forward(mut socket: TcpStream, servers: &Servers, start: &v1::ExecStart
     Ok(())
 }
 
-/// Returns once the service has accepted the connection. Unlike a command, this is safe to retry.
+/// Returns once the service has accepted the connection.
 async fn connect(servers: &Servers, start: &v1::ExecStart) -> Result<(Input, Output), Error> {
-    let call = |client: Client| async move {
-        let first = v1::ExecRequest { kind: Some(exec_request::Kind::Start(start.clone())) };
-        let (input, queue) = mpsc::channel(QUEUE_MESSAGES);
-        let requests = tokio_stream::once(first).chain(ReceiverStream::new(queue));
-        Ok(api_client::streams(client).exec(requests).await?.map(|output| (input, output.boxed())))
-    };
-
-    let (input, mut output) = servers.call(call).await?;
+    let (input, mut output) = stream::open(servers, start).await?;
     next(&mut output).await?;
     Ok((input, output))
-}
-
-/// Returns the next message, or the failure that it reports.
-async fn next(output: &mut Output) -> Result<Option<exec_output::Kind>, Error> {
-    let received =
-        output.next().await.ok_or_else(|| Error::unavailable("the server or the node has disconnected"))?;
-    let kind = received.map_err(|status| api_client::stream_error(&status))?.kind;
-
-    let error = match kind {
-        Some(exec_output::Kind::End(v1::ExecEnd { kind: Some(exec_end::Kind::Aborted(error)) })) => error,
-        Some(exec_output::Kind::End(v1::ExecEnd { kind: Some(exec_end::Kind::NotStarted(it)) })) => {
-            it.error.unwrap_or_default()
-        }
-        other => return Ok(other),
-    };
-    Err(Error::new(Kind::Refused, error.message).hint(error.hint))
 }
 
 async fn to_service(mut client: ReadHalf<'_>, input: &Input) -> Result<(), Error> {

@@ -16,6 +16,15 @@ pub struct DockerSocket {
 }
 
 impl DockerSocket {
+    /// Returns a `docker` command. Without the flag, it follows the user's Docker context.
+    #[must_use]
+    pub fn command(&self) -> tokio::process::Command {
+        let mut command = tokio::process::Command::new("docker");
+        command.args(self.docker_socket.iter().map(|path| format!("--host=unix://{}", path.display())));
+        command.stdin(std::process::Stdio::null()).kill_on_drop(true);
+        command
+    }
+
     /// Returns the socket path from the flag, from `DOCKER_HOST`, or the default. A `DOCKER_HOST` that is not
     /// a Unix socket is ignored.
     #[must_use]

@@ -265,10 +265,10 @@ fn convert_check_reports_compatibility_per_project() {
         "{output:?}"
     );
     assert!(lines[2].starts_with("two/docker-compose.yml") && lines[2].contains("runs"), "{output:?}");
-    assert!(lines[3].ends_with("needs    `run --build`"), "{output:?}");
+    assert!(lines[3].ends_with("runs"), "{output:?}");
     assert!(lines[4].contains("refused  line 1: `post_start` is not supported"), "{output:?}");
     assert!(lines[5].contains("allow_paths: [") && lines[6].contains(":6: `annotations`"), "{output:?}");
-    assert_eq!(lines[8], "4 files: 1 run unchanged, 1 differ, 1 have prerequisites, 1 refused");
+    assert_eq!(lines[7], "4 files: 2 run unchanged, 1 differ, 0 have prerequisites, 1 refused");
     let all = sandbox.run(&[
         "convert",
         "compose",

@@ -41,6 +41,7 @@ use crate::runner::tasks::perform::Context;
 use crate::session::address::{AddressSource, NodeAddress};
 use crate::session::connection::{self, LinkStatus, SessionContext};
 use crate::session::dial::Dialer;
+use crate::session::image_peers::ImagePeers;
 use crate::session::known_servers::KnownServers;
 use crate::session::task_ops::TaskOps;
 use crate::store::allocs::{AllocStore, LoadError};
@@ -198,6 +199,16 @@ fn spawn_session(
         let servers = context.servers.clone();
         let renew = membership.run(move || servers.all());
         tracker.spawn(context.cancel.clone().run_until_cancelled_owned(renew));
+    }
+    if !context.servers.all().is_empty()
+        && let Some((images, _)) = context.ops.driver().containers().images()
+    {
+        let node = context.identity.borrow().id;
+        images.set_peers(Arc::new(ImagePeers {
+            node,
+            dialer: context.dialer.clone(),
+            link: link.subscribe(),
+        }));
     }
     tracker.spawn(connection::run(context, link));
 }

@@ -378,6 +378,11 @@ pub trait Containers: Send + Sync {
         None
     }
 
+    /// Returns the node's images and its Docker daemon. `None` if the driver runs no containers.
+    fn images(&self) -> Option<(&docker::images::Images, &docker::daemon::Daemon)> {
+        None
+    }
+
     /// Gives access to the data of Docker's volumes. `None` if the driver runs no containers.
     fn volume_data(&self) -> Option<docker::volume_data::VolumeData> {
         None

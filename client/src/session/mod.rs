@@ -11,6 +11,7 @@ pub mod dial;
 mod disconnect;
 mod exec;
 mod heartbeat;
+pub mod image_peers;
 pub mod known_servers;
 mod leader_search;
 mod log_search;

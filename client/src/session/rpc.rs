@@ -77,9 +77,29 @@ async fn handle(ops: &TaskOps, request: AgentRequest) -> Response {
         Some(agent_request::Kind::SetService(request)) => set_service(ops, id, request).await,
         Some(agent_request::Kind::TryRoleCheck(check)) => try_role_check(ops, id, &check).await,
         Some(agent_request::Kind::Digests(query)) => Ok(digests(ops, query.images).await),
+        Some(agent_request::Kind::ListImages(_)) => {
+            in_image_store(ops, |store| Ok(Response::Images(proto::encoding::encode(&store.list()).into())))
+                .await
+        }
+        Some(agent_request::Kind::RemoveImages(keys)) => {
+            let keys: Vec<_> = proto::encoding::decode(&keys).unwrap_or_default();
+            in_image_store(ops, move |store| {
+                store.remove(&keys, proto::images::UNUSED_RETENTION).map(|()| DONE)
+            })
+            .await
+        }
         None => Err(Error::refused("this agent does not support the request").hint("upgrade the agent")),
     };
     response.unwrap_or_else(|error| Response::Error(error_to_wire(error)))
+}
+
+async fn in_image_store(
+    ops: &TaskOps,
+    work: impl FnOnce(&images::Store) -> std::io::Result<Response> + Send + 'static,
+) -> Result<Response, Error> {
+    let (images, _) =
+        ops.driver().containers().images().ok_or_else(|| Error::refused("the node runs no containers"))?;
+    images.in_store(work).await.map_err(|error| Error::refused(error.to_string()))
 }
 
 async fn history(

@@ -64,7 +64,7 @@ impl TaskOps {
         Self { tasks, manager, history, volumes: Arc::new(volumes), responses: Mutex::default() }
     }
 
-    pub(super) fn driver(&self) -> &dyn Driver {
+    pub(crate) fn driver(&self) -> &dyn Driver {
         self.tasks.driver.as_ref()
     }
 

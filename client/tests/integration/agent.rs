@@ -227,6 +227,10 @@ impl Service for ScriptedServer {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
+    async fn fetch_image(&self, _: Request<v1::FetchImageRequest>) -> Result<Response<v1::Done>, Status> {
+        Err(Status::not_found("there is no other node"))
+    }
+
     async fn exec(&self, _: Request<Streaming<v1::ExecUp>>) -> Result<Response<Self::ExecStream>, Status> {
         Err(Status::unimplemented("exec is not supported by the test server"))
     }

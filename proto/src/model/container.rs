@@ -18,6 +18,8 @@ pub struct Container {
     /// The image name as written in the job file. See [`super::ImageName`].
     #[serde_with(skip_apply)]
     pub image: String,
+    /// The CLI replaces this and `image` by the name of the built image. Servers refuse a job that still has it.
+    pub build: Option<Box<Build>>,
     /// The digest (`sha256:...`) that the tag resolved to when the job was submitted. Nodes run this digest
     /// even if the tag has moved since. If `None`, each node resolves the tag itself. Job files cannot set
     /// it, and it is only set if [`Self::is_pinnable`].
@@ -37,7 +39,7 @@ pub struct Container {
     pub name: Option<String>,
     /// Paths that get a volume of their own, in addition to those that the image declares with `VOLUME`.
     pub anonymous_volumes: Vec<String>,
-    /// Whether the anonymous volumes hold disposable data. They are then removed with the allocation, and do
+    /// Whether the anonymous volumes hold disposable data. They then belong to one allocation, and do
     /// not bind the slot to its node.
     pub ephemeral: bool,
     /// Whether the task restarts when Docker reports it as unhealthy, and gets a new container at every restart.
@@ -126,6 +128,31 @@ pub struct Container {
     pub healthcheck: Option<Healthcheck>,
     /// An additional destination for the container's output.
     pub logging: Option<Logging>,
+}
+
+/// The arguments of a `docker build` on the machine that submits the job.
+#[serde_with::apply(_ => #[serde(default, skip_serializing_if = "is_default")])]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Build {
+    /// The absolute path of a directory, or the URL of a Git repository.
+    pub context: String,
+    /// Relative to the context.
+    pub dockerfile: Option<String>,
+    pub dockerfile_inline: Option<String>,
+    pub target: Option<String>,
+    pub args: BTreeMap<String, String>,
+    /// Further flags, such as `--ssh=default`.
+    pub options: Vec<String>,
+}
+
+impl Build {
+    /// The `image` of a container that has only `build`.
+    pub const UNNAMED: &str = "minijob.internal/unbuilt";
+
+    #[must_use]
+    pub fn is_remote(context: &str) -> bool {
+        context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
+    }
 }
 
 /// The image that a tag refers to on one node.

@@ -58,6 +58,8 @@ impl Container {
         let Self {
             // The agent checks these against the job's namespace.
             image: _, digest: _, local: _, pull: _, auth: _, platform: _, networks: _, name: _, anonymous_volumes: _,
+            // This never reaches a node.
+            build: _,
             // These affect only the container. Docker accepts only the sysctls of its own namespaces.
             entrypoint: _, ephemeral: _, recreate: _, ports: _, hostname: _, domainname: _, aliases: _, extra_hosts: _,
             dns: _, dns_search: _, dns_options: _, expose: _, cap_drop: _, group_add: _, init: _, read_only: _,

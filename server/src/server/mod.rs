@@ -237,6 +237,9 @@ fn spawn_background_tasks(
     tasks.spawn(stop.clone().run_until_cancelled_owned(acme));
     tasks.spawn(stop.clone().run_until_cancelled_owned(membership.clone().run()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(crate::volumes::run(cluster.clone(), hub.clone())));
+    tasks.spawn(
+        stop.clone().run_until_cancelled_owned(crate::image_copies::run(cluster.clone(), hub.clone())),
+    );
     let limited = cluster.clone();
     tasks.spawn(stop.clone().run_until_cancelled_owned(async move { limited.limits().log_reached().await }));
     if let Some(certificates) = certificates.clone() {

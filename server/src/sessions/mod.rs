@@ -6,6 +6,7 @@ pub mod desired;
 mod duplicates;
 mod exec;
 mod hub;
+mod images;
 mod inbox;
 mod leases;
 mod logs;
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 pub use exec::ExecChannels;
 pub use hub::Hub;
+pub use images::ImageSender;
 pub use leases::LeaseTable;
 pub use node_reports::ExternalServiceReports;
 

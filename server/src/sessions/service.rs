@@ -1,6 +1,8 @@
-//! The gRPC service for agents. Each call returns immediately and spawns a task that serves the stream.
+//! The gRPC service for agents. A streaming call returns immediately and spawns a task that serves the stream.
 
 use pki::tls::Peer;
+use proto::ids::NodeId;
+use proto::images::ImageKey;
 use proto::wire::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -54,6 +56,18 @@ impl v1::agent_server::Agent for Service {
             }
         });
         Ok(Response::new(ReceiverStream::new(down)))
+    }
+
+    async fn fetch_image(
+        &self,
+        request: Request<v1::FetchImageRequest>,
+    ) -> Result<Response<v1::Done>, Status> {
+        let certified = request.extensions().get::<Peer>().and_then(|peer| peer.identity.as_ref());
+        let node = NodeId(certified.map_or(request.get_ref().node, |certified| certified.member.id));
+
+        let v1::FetchImageRequest { namespace, reference, architecture, .. } = request.into_inner();
+        self.hub.fetch_image(node, &ImageKey { namespace, reference }, &architecture).await?;
+        Ok(Response::new(v1::Done {}))
     }
 
     async fn exec(

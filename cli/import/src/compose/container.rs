@@ -240,13 +240,7 @@ fn pull(project: &mut Project<'_>, node: &Node) -> Pull {
         "always" => Pull::Always,
         "never" => Pull::Never,
         "missing" | "if_not_present" => Pull::Missing,
-        "build" if project.options.builds => Pull::Missing,
-        "build" => {
-            let text =
-                "`pull_policy: build` is ignored: nodes do not build images; use `minijob run --build`";
-            project.note(policy.at, text);
-            Pull::Missing
-        }
+        "build" => Pull::Missing,
         text if ["daily", "weekly", "every_", "refresh"].iter().any(|word| text.starts_with(word)) => {
             let text = format!(
                 "`pull_policy: {text}` becomes `always`: each `minijob run` deploys the newest image"

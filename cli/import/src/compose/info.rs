@@ -5,8 +5,6 @@ use std::path::PathBuf;
 
 use proto::model::Group;
 
-use crate::image_build::Build;
-
 /// Information about a Compose project that is not part of its job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProjectInfo {
@@ -15,8 +13,6 @@ pub struct ProjectInfo {
     /// Whether the name is that of the directory, because nothing else names the project.
     pub has_derived_name: bool,
     pub is_stack: bool,
-    /// The images to build, if building is enabled.
-    pub builds: Vec<Build>,
     /// The variables that the project's files use.
     pub variables: BTreeSet<String>,
     /// The mounted paths that exist on only one host.

@@ -32,7 +32,7 @@ pub struct Options {
     pub traefik_consul: bool,
     /// The host to which groups with local paths are pinned. `None` if the caller chooses the node.
     pub hostname: Option<String>,
-    /// Whether `build` sections are built before the job runs. Otherwise the images must be in a registry.
+    /// Whether a service with both `build` and `image` is built. Otherwise its image is pulled.
     pub builds: bool,
 }
 

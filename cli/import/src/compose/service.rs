@@ -28,7 +28,7 @@ pub(super) fn service(
         project.expected::<()>(node, name, "a mapping (`key: value`)", hint);
     }
     keys::check(project, node, &keys::SERVICE, "a service");
-    let mut task = Task::from_container(Container::new(image(project, name, node, context.env)));
+    let mut task = Task::from_container(with_image(project, name, node, context.root, context.env));
     (task.env, task.sensitive_env) = variables::variables(project, node, context.env);
     let (network_of, links) = (network_of(project, node), links(project, node));
     let extension = extension::of_service(project, node);
@@ -84,37 +84,37 @@ pub(super) fn service(
     service
 }
 
-/// Returns the name of the service's image, and records its build if building is enabled.
-fn image(project: &mut Project<'_>, name: &str, node: &Node, env: &Environment) -> String {
+/// Returns a container with the service's image or build. As in Compose, a named image is pulled by default.
+fn with_image(
+    project: &mut Project<'_>,
+    name: &str,
+    node: &Node,
+    root: &Node,
+    env: &Environment,
+) -> Container {
+    let is_forced = project.options.builds || node.get("pull_policy").and_then(Node::text) == Some("build");
+
     match (project.nonempty_text(node, "image"), node.entry("build")) {
-        (image, Some((key, build_node))) if project.options.builds => {
-            let image = image.map_or_else(|| default_image_name(&project.info.name, name), str::to_owned);
-            project.needs(key.at, "`run --build`", format!("{} is built on this host first", quote(&image)));
-            if let Some(build) = build::build(project, name, &image, build_node, env) {
-                project.add_build(key.at, build);
-            }
-            image
-        }
-        (Some(image), None) => image.to_owned(),
-        (Some(image), Some((key, _))) => {
+        (Some(image), None) => Container::new(image),
+        (Some(image), Some((key, _))) if !is_forced => {
             let text = format!(
                 "`build` is ignored: nodes pull {} from its registry, so push it first or use `minijob run --build`",
                 quote(image)
             );
             project.needs(key.at, format!("{image} in its registry"), text);
-            image.to_owned()
+            Container::new(image)
         }
-        (None, Some((key, _))) => {
-            let message =
-                format!("{} has no `image`, only `build`, but nodes do not build images", quote(name));
-            let hint = "build and push it with `minijob run --build --push REGISTRY FILE`; without `--push`, the job runs on this host";
-            project.error(key.at, message, hint);
-            "built".to_owned()
+        (image, Some((_, section))) => {
+            let image = image.map_or_else(|| default_image_name(&project.info.name, name), str::to_owned);
+            Container {
+                build: build::build(project, section, root, env).map(Box::new),
+                ..Container::new(image)
+            }
         }
         (None, None) => {
             let message = format!("{} has no `image`", quote(name));
             project.missing(node.at, message, "for example `image: nginx:1.27`");
-            "none".to_owned()
+            Container::new("none")
         }
     }
 }

@@ -351,8 +351,6 @@ fn unsupported_keys_produce_notes_or_errors() {
             && message.contains("did you mean `image`?"),
         "{message}"
     );
-    let message = error_text("services:\n  web:\n    build: .\n");
-    assert!(message.contains("only `build`") && message.contains("minijob run --build"), "{message}");
     let pushed = converted("services: {web: {image: registry.local/x, build: .}}");
     assert_eq!(pushed.notes[0].needs.as_deref(), Some("registry.local/x in its registry"));
 }

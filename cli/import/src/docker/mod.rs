@@ -1,20 +1,15 @@
-//! Operations that the CLI performs directly on the local Docker daemon: image builds and take-over.
+//! Operations that the CLI performs directly on the local Docker daemon, mainly for a take-over.
 
-mod build;
 mod prerequisites;
 mod project;
-mod push;
 
 use std::path::Path;
 
 use bollard::Docker;
-use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptions};
 use client::drivers::docker::daemon::Daemon;
 use client::drivers::docker::images::{Config, Images, PullRequest, registry_digests};
 use proto::error::Error;
 use proto::model::{Container, ImageName, Pull};
-
-use crate::image_build::Build;
 
 /// A client for the Docker daemon on this host. If a Docker request fails, its methods return `Kind::Refused` with
 /// Docker's error message.
@@ -80,39 +75,6 @@ impl LocalDocker {
         let found = self.client().await?.inspect_image(&container.image).await;
         let found = found.map_err(|error| self.to_error(error))?;
         Ok(registry_digests(&found, &parse_image(&container.image)?).pop())
-    }
-
-    /// Builds an image and returns its ID (`sha256:..`). `on_progress` receives each line of output.
-    ///
-    /// # Errors
-    /// `Kind::Refused` if the build context is unreadable or a step fails. For a failed step, the details
-    /// contain the last lines of output.
-    pub async fn build(&self, build: &Build, on_progress: impl FnMut(&str)) -> Result<String, Error> {
-        build::build(&self.client().await?, build, on_progress).await
-    }
-
-    pub async fn tag(&self, id: &str, name: &ImageName) -> Result<(), Error> {
-        let options = TagImageOptions { repo: Some(name.familiar()), tag: name.tag.clone() };
-        let tagged = self.client().await?.tag_image(id, Some(options)).await;
-        tagged.map_err(|error| self.to_error(error))
-    }
-
-    /// Returns the ID and the name for each tag of the images that have a label, given as `KEY=VALUE`.
-    pub async fn tags_with_label(&self, label: String) -> Result<Vec<(String, String)>, Error> {
-        let filters = Some([("label".to_owned(), vec![label])].into());
-        let images =
-            self.client().await?.list_images(Some(ListImagesOptions { filters, ..Default::default() })).await;
-        let images = images.map_err(|error| self.to_error(error))?.into_iter();
-        Ok(images.flat_map(|it| it.repo_tags.into_iter().map(move |tag| (it.id.clone(), tag))).collect())
-    }
-
-    /// Removes a tag, and the image if it has no other tag. Returns `false` if a container uses the image.
-    pub async fn remove_tag(&self, name: &str) -> Result<bool, Error> {
-        match self.client().await?.remove_image(name, None::<RemoveImageOptions>, None).await {
-            Ok(_) => Ok(true),
-            Err(bollard::errors::Error::DockerResponseServerError { status_code: 409, .. }) => Ok(false),
-            Err(error) => Err(self.to_error(error)),
-        }
     }
 
     async fn client(&self) -> Result<Docker, Error> {

@@ -44,12 +44,9 @@ struct FileReport<'a> {
 /// Fails if no matching file is found or the output cannot be written. Errors in the files are part of the
 /// report.
 pub(super) fn main(paths: &[PathBuf], reading: &ReadOptions, global: &Global) -> Result<Exit, Failure> {
-    // Allow image builds, so that files which `run --build` accepts are not rejected.
-    let mut building = reading.clone();
-    building.compose.builds = true;
     // Detect each file's format from its content, because a directory may also hold unrelated files.
     let expanded: Vec<PathBuf> = paths.iter().flat_map(|path| expand_directory(path)).collect();
-    let mut checked = files::check_separately(&expanded, &building, None, global.namespace());
+    let mut checked = files::check_separately(&expanded, reading, None, global.namespace());
     let all = checked.len();
     checked.retain(|file| matches_format(file, reading.format));
     let others = all - checked.len();

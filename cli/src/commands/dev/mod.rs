@@ -114,7 +114,7 @@ async fn run_cluster(
     let mut progress = Progress::new(global);
     let endpoint = cluster.endpoint.clone();
     let (result, interrupted) = tokio::select! {
-        result = show::run_and_follow(&endpoint, &loaded.jobs, &images, &mut progress, global) => (result, false),
+        result = show::run_and_follow(&endpoint, &loaded.jobs, &images, &args.docker, &mut progress, global) => (result, false),
         error = cluster.wait_for_exit() => (Err(error.into()), false),
         () = signals.next() => (Ok(()), true),
     };

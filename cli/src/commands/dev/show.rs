@@ -13,6 +13,7 @@ use proto::model::{Job, Liveness, Severity};
 use crate::api_client::{Servers, read};
 use crate::commands::run::OnExisting;
 use crate::commands::{events, logs, run, ui};
+use crate::config::docker_socket::DockerSocket;
 use crate::exit::Failure;
 use crate::global::Global;
 use crate::output::merge::Merger;
@@ -40,6 +41,7 @@ pub(super) async fn run_and_follow(
     endpoint: &Endpoint,
     jobs: &[Job],
     images: &run::ImageUpdates,
+    docker: &DockerSocket,
     progress: &mut Progress,
     global: &Global,
 ) -> Result<(), Failure> {
@@ -49,7 +51,7 @@ pub(super) async fn run_and_follow(
     servers.send(&ConfigureIngress { localhost: Some(true), ..ConfigureIngress::default() }).await?;
     let text = format!("minijob dev is listening on {url}; press Ctrl-C to stop the cluster and its tasks");
     progress.toned(Tone::Strong, text);
-    let reported = run_all(&servers, jobs, images, progress).await?;
+    let reported = run_all(&servers, jobs, images, docker, progress).await?;
     match ui::login_link(&servers, None).await {
         Ok(link) => progress.text(&format!("web UI: {}", link.url)),
         Err(error) => stderr.error(&error),
@@ -95,6 +97,7 @@ async fn run_all(
     servers: &Servers,
     jobs: &[Job],
     images: &run::ImageUpdates,
+    docker: &DockerSocket,
     progress: &mut Progress,
 ) -> Result<Revision, Failure> {
     if !jobs.is_empty() && tokio::time::timeout(NODE_TIMEOUT, wait_for_node(servers)).await.is_err() {
@@ -107,6 +110,7 @@ async fn run_all(
         origin.claim.replace = true;
     }
 
+    run::build_images(&mut jobs, run::Purpose::Deploy, docker, servers, progress).await?;
     let submitted =
         run::submit(servers, &jobs, images, OnExisting::Update, "minijob dev", pending(), progress).await?;
     let mut reported = Revision(0);

@@ -11,13 +11,13 @@ use proto::ids::JobKey;
 use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan, RunsPreview};
 use similar::{ChangeTag, TextDiff};
 
-use super::run::{ImageUpdates, image_lines, ownership, plan_one_of, prune};
+use super::run::{ImageUpdates, Purpose, build_images, image_lines, ownership, plan_one_of, prune};
 use crate::api_client::with_servers;
 use crate::config::docker_socket::DockerSocket;
 use crate::exit::{Exit, Failure};
 use crate::files;
 use crate::global::Global;
-use crate::output::{Cell, Out, Stderr, Tone, cells, count};
+use crate::output::{Cell, Out, Progress, Stderr, Tone, cells, count};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -56,6 +56,9 @@ pub struct Args {
     /// Preview `minijob run --pull`
     #[arg(long)]
     pub pull: bool,
+    /// Preview `minijob run --build`
+    #[arg(long, conflicts_with_all = ["lose", "lose_domain"])]
+    pub build: bool,
     #[command(flatten)]
     pub docker: DockerSocket,
     #[command(flatten)]
@@ -78,7 +81,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut loaded = if args.paths.is_empty() && args.reading.compose.files.is_empty() {
         files::Loaded::default()
     } else {
-        let loaded = super::run::target::load(&args.paths, args.reading.clone(), false, global)??;
+        let mut reading = args.reading.clone();
+        reading.compose.builds = args.build;
+        let loaded = super::run::target::load(&args.paths, reading, false, global)??;
         loaded.print_notes(Stderr::new(global), true);
         loaded
     };
@@ -92,6 +97,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let images = ImageUpdates::new(&loaded, args.pull, &args.docker).await?;
         let node = args.reading.node.as_deref();
         ownership::add_claims(&servers, &mut loaded.jobs, node, args.replace).await?;
+        build_images(&mut loaded.jobs, Purpose::Plan, &args.docker, &servers, &mut Progress::new(global))
+            .await?;
+
         let mut plans = Vec::new();
         for job in &loaded.jobs {
             plans.push(plan_one_of(&servers, job, &loaded.jobs, &images).await?);

@@ -20,21 +20,14 @@ pub struct Args {
     /// job does not become healthy
     #[arg(long, conflicts_with_all = ["command", "detach", "wait", "prune", "check_version"])]
     pub take_over: bool,
-    /// Build the images defined in docker-compose files
+    /// Also build the Compose services that have both `build` and `image`
     #[arg(long, conflicts_with = "command")]
     pub build: bool,
-    /// Push built images to this registry [default: keep them local and pin the job to this node]
-    #[arg(long, value_name = "REGISTRY", requires = "build")]
-    pub push: Option<String>,
     #[command(flatten)]
     pub socket: DockerSocket,
 }
 
 impl Args {
-    pub(super) const fn pins_to_local_node(&self) -> bool {
-        self.take_over || (self.build && self.push.is_none())
-    }
-
     /// Returns a Docker client and its scratch directory, which must outlive it.
     pub(super) fn client(&self) -> Result<(LocalDocker, TempDir), Error> {
         let scratch = tempfile::tempdir()

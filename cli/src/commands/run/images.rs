@@ -37,7 +37,9 @@ impl ImageUpdates {
             let mut update = ImageUpdate { pull, follows_local, ..ImageUpdate::default() };
             let tasks = job.groups.values().flat_map(|group| group.tasks.values());
             let containers = tasks.filter_map(|task| task.container());
-            for container in containers.filter(|container| container.is_pinnable()) {
+            for container in
+                containers.filter(|container| container.is_pinnable() && container.build.is_none())
+            {
                 has_tags = true;
                 // The CLI must work without a Docker daemon, so an error is treated like a missing image.
                 if follows_local

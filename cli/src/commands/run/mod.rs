@@ -29,6 +29,7 @@ use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::{Condition, Job};
 
+pub use build::{Purpose, build_images};
 pub use following::FollowArgs;
 pub use images::{ImageUpdates, image_lines};
 pub use planning::plan_one_of;
@@ -53,7 +54,6 @@ Examples:
   minijob run --prune shop/                   Also stop jobs removed from shop/
   minijob run --wait --exit-code backup.yml   Return a batch job's exit code
   minijob run --take-over docker-compose.yml  Migrate a running compose project
-  minijob run --build --push registry.local:5000 docker-compose.yml
   cat web.yml | minijob run -m 'new image' -
 
 To run a command without a job file:
@@ -147,15 +147,13 @@ async fn deploy(
     ownership::add_claims(servers, &mut jobs, args.reading.node.as_deref(), args.replace).await?;
     let removed = prune::find(servers, sets, &jobs, args.replace, stderr).await?;
 
-    if args.docker.take_over || args.docker.build {
-        // Check the ownership before the submission does. If the name belongs to another project, a build
-        // would already have overwritten the image tags of that project.
-        planning::check_ownership(servers, &jobs, &images).await?;
-        let takeover_exit =
-            run_docker_steps(args, &mut jobs, &projects, &images, servers, &mut progress).await?;
-        if let Some(exit) = takeover_exit {
-            return Ok(exit);
-        }
+    build_images(&mut jobs, Purpose::Deploy, &args.docker.socket, servers, &mut progress).await?;
+
+    // `validate_flags` has checked that a takeover has exactly one project.
+    if args.docker.take_over
+        && let ([job], [project]) = (&mut jobs[..], &projects[..])
+    {
+        return run_takeover(args, job, project, &images, servers, &mut progress).await;
     }
     docker::check_compose_conflict(&args.docker, &jobs, &projects, servers).await?;
 
@@ -195,26 +193,22 @@ fn needs_alerting(job: &Job) -> bool {
     !job.is_batch() || job.has_runs() || !job.alerts.channels.is_empty()
 }
 
-/// Performs `--build` and `--take-over` with the local Docker daemon. Returns the exit code after a takeover,
-/// or `None` if the jobs still have to be submitted.
-async fn run_docker_steps(
+async fn run_takeover(
     args: &Args,
-    jobs: &mut [Job],
-    projects: &[ProjectInfo],
+    job: &mut Job,
+    project: &ProjectInfo,
     images: &ImageUpdates,
     servers: &Servers,
     progress: &mut Progress,
-) -> Result<Option<Exit>, Failure> {
-    let (local, _scratch) = args.docker.client()?;
-    if args.docker.build {
-        build::build(&args.docker, &local, jobs, projects, servers, progress).await?;
-    }
-    if !args.docker.take_over {
-        return Ok(None);
+) -> Result<Exit, Failure> {
+    // The takeover may resolve all other errors.
+    if let Err(error) = planning::fetch_plan(servers, job, images).await
+        && error.kind == proto::error::Kind::NameTaken
+    {
+        return Err(error.into());
     }
 
-    // `validate_flags` has checked that there is exactly one project.
-    let ([job], [project]) = (jobs, projects) else { return Ok(None) };
+    let (local, _scratch) = args.docker.client()?;
     let node = local_node::pin(servers, job, "where the compose project is running").await?;
     let takeover = take_over::Takeover {
         servers,
@@ -226,7 +220,7 @@ async fn run_docker_steps(
         message: &args.message,
         follow: args.follow.options(),
     };
-    takeover.run(progress).await.map(Some)
+    takeover.run(progress).await
 }
 
 impl Args {
@@ -266,7 +260,7 @@ fn read_files(args: &Args, global: &Global) -> Result<Loaded, Failure> {
     let mut reading = args.reading.clone();
     reading.compose.builds = args.docker.build;
 
-    let loaded = target::load(&args.paths, reading, args.docker.pins_to_local_node(), global)?
+    let loaded = target::load(&args.paths, reading, args.docker.take_over, global)?
         .map_err(|error| files::with_command_hint(error, &args.paths, "run"))
         .map_err(|error| files::with_default_hint(error, "nothing was submitted"))?;
     loaded.print_notes(Stderr::new(global), true);

@@ -44,20 +44,3 @@ pub async fn plan_one_of(
     }
     Err(error)
 }
-
-/// Fails if one of the jobs would replace another project. Ignores all other errors, because the build or
-/// takeover that follows may resolve them, and the submission reports any that remain.
-pub(super) async fn check_ownership(
-    servers: &Servers,
-    jobs: &[Job],
-    images: &ImageUpdates,
-) -> Result<(), Error> {
-    for job in jobs {
-        if let Err(error) = fetch_plan(servers, job, images).await
-            && error.kind == Kind::NameTaken
-        {
-            return Err(error);
-        }
-    }
-    Ok(())
-}

@@ -244,6 +244,10 @@ impl Takeover<'_> {
         for task in active_groups.flat_map(|group| group.tasks.values()) {
             let Program::Container(container) = &task.program else { continue };
             let image = &container.image;
+            if image.starts_with(proto::images::BUILT_PREFIX) {
+                continue;
+            }
+
             let live_lines = |status: String| [Line::new(Tone::Plain, format!("pulling {image}: {status}"))];
             let pulled = self.local.pull(container, |status| progress.live(image, &live_lines(status))).await;
             progress.live(image, &[]);

@@ -54,6 +54,11 @@ impl Source {
                 return Err(Error::invalid(message).hint(hint));
             }
             let mut tasks = job.groups.values().flat_map(|group| group.tasks.values());
+            if tasks.clone().filter_map(|task| task.container()).any(|container| container.build.is_some()) {
+                let message = format!("job {} has `build`, but `supervise` builds no images", job.key.name);
+                return Err(Error::invalid(message)
+                    .hint("run `docker build --tag NAME`, and set `image: NAME` instead"));
+            }
             if let Some(name) = tasks.find_map(|task| jobspec::template::task_secret_names(task).pop_first())
             {
                 let message =

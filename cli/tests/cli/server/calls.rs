@@ -101,6 +101,7 @@ impl Control for Fake {
     type ListAuditStream = ResponseStream<Document>;
     type LogsStream = ResponseStream<v1::LogChunk>;
     type ExecStream = ResponseStream<v1::ExecOutput>;
+    type UploadImageStream = Self::ExecStream;
     type GetSnapshotStream = ResponseStream<v1::SnapshotPart>;
 
     async fn events(&self, request: Request<Document>) -> Result<Response<Self::EventsStream>, Status> {
@@ -133,6 +134,13 @@ impl Control for Fake {
         _: Request<tonic::Streaming<v1::RestoreSnapshotRequest>>,
     ) -> Result<Response<Document>, Status> {
         Err(Status::unimplemented("covered by the end-to-end tests"))
+    }
+
+    async fn upload_image(
+        &self,
+        _: Request<tonic::Streaming<v1::ExecRequest>>,
+    ) -> Result<Response<Self::ExecStream>, Status> {
+        Err(Status::unimplemented("uploads are tested with real servers"))
     }
 
     async fn exec(

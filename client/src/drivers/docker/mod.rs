@@ -51,12 +51,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::images::{IMAGE_RETENTION, Images};
 use async_trait::async_trait;
 pub(crate) use daemon::Daemon;
 pub use daemon::Status;
 use exec::{Exec, ExecRequest};
 use executor::leftovers::TaskFacts;
-use images::{IMAGE_RETENTION, Images};
 pub use network_settings::difference as network_difference;
 use networks::Networks;
 use parking_lot::Mutex;
@@ -383,6 +383,10 @@ impl Containers for DockerDriver {
 
     fn foreign_containers(&self) -> Option<foreign::ForeignContainers> {
         Some(foreign::ForeignContainers(self.shared.clone()))
+    }
+
+    fn images(&self) -> Option<(&Images, &Daemon)> {
+        Some((&self.shared.images, &self.shared.daemon))
     }
 
     fn volume_data(&self) -> Option<volume_data::VolumeData> {

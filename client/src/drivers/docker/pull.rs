@@ -1,13 +1,16 @@
-//! Obtains the image of a container according to its pull policy.
+//! Obtains the image of a container according to its pull policy, from its registry or from another node.
+
+use std::time::Duration;
 
 use bollard::Docker;
 use bollard::query_parameters::ListContainersOptions;
+use proto::images::{ImageKey, docker_architecture};
 use proto::model::{Auth, ImageName, Pull};
 use proto::wire::v1::LocalTag;
 use tokio_util::sync::CancellationToken;
 
 use super::error::{DockerError, Result};
-use super::images::{ImageError, PullRequest, registry_digests};
+use super::images::{ImageError, PullRequest, copy_tag, registry_digests};
 use super::{Shared, label, namespaces};
 use crate::drivers::{AttemptId, Container};
 
@@ -15,6 +18,9 @@ use crate::drivers::{AttemptId, Container};
 const GONE_PATTERNS: [&str; 3] = ["manifest unknown", "name unknown", ": not found"];
 /// The messages of registries that want a login.
 const LOGIN_PATTERNS: [&str; 2] = ["no basic auth credentials", "unauthorized"];
+
+/// A pull that has made no progress for this long competes with the copies in the cluster.
+const REGISTRY_HEAD_START: Duration = Duration::from_secs(5);
 
 /// Publishes the progress of a pull until it is dropped.
 struct ShownProgress<'a>(&'a Shared, &'a AttemptId);
@@ -29,15 +35,81 @@ impl Shared {
     /// Checks what a start will need, and pulls the image if a start would pull it. Cancel safe.
     pub(super) async fn ensure_image(&self, id: &AttemptId, container: &Container) -> Result<()> {
         let client = self.daemon.await_client().await?;
-        let container = &self.with_pinned_image(&client, container).await?;
         // A volume that cannot be provided must fail a replacement while the old allocation still runs.
         self.create_named_volumes(&client, id.alloc, container).await?;
         self.check_networks(&client, container).await?;
         self.check_name(&client, container).await?;
+
+        self.obtain_by_digest(&client, id, container, &CancellationToken::new()).await?;
+        let container = &self.with_pinned_image(&client, container).await?;
         if container.settings.pull != Pull::Always && self.has_image(&client, container).await? {
             return Ok(());
         }
         self.pull(&client, id, container, &CancellationToken::new()).await
+    }
+
+    /// Gets a missing image that is named by a digest. The cluster's copies stand in for a registry that fails.
+    pub(super) async fn obtain_by_digest(
+        &self,
+        client: &Docker,
+        id: &AttemptId,
+        container: &Container,
+        token: &CancellationToken,
+    ) -> Result<()> {
+        let Some(key) = image_key(container) else { return Ok(()) };
+        if self.has_image(client, &self.with_pinned_image(client, container).await?).await? {
+            return Ok(());
+        }
+
+        let platform = container.settings.platform.as_deref().unwrap_or(std::env::consts::ARCH);
+        let load = async {
+            let wanted = self.images.want(&key);
+            self.pulling.lock().entry(id.clone()).or_insert_with(|| wanted.progress.subscribe());
+            let loaded = token
+                .run_until_cancelled(self.images.load_copy(client, &key, docker_architecture(platform)))
+                .await;
+            loaded.ok_or(DockerError::Canceled)?.map_err(|error| {
+                let remedy = "to build and upload it again, use `minijob run` with the job's file";
+                DockerError::Image(ImageError::Transient(format!(
+                    "cannot get the built image: {error}; {remedy}"
+                )))
+            })
+        };
+        let (mut load, _shown) = (Box::pin(load), ShownProgress(self, id));
+        if key.is_built() {
+            return load.await;
+        }
+
+        let mut pull = Box::pin(self.pull(client, id, container, token));
+        let pulled = tokio::select! {
+            pulled = &mut pull => pulled,
+            loaded = async { self.pull_stalls(id).await; (&mut load).await } => {
+                return if loaded.is_ok() { loaded } else { pull.await };
+            }
+        };
+        match pulled {
+            Err(DockerError::Image(cause))
+                if container.settings.pull != Pull::Never && load.await.is_ok() =>
+            {
+                tracing::warn!(image = %key, %cause, "using the cluster's copy of an image");
+                Ok(())
+            }
+            pulled => pulled,
+        }
+    }
+
+    /// Returns once a pull waits for its registry.
+    async fn pull_stalls(&self, id: &AttemptId) {
+        let progress = || self.pulling.lock().get(id).map(|progress| *progress.borrow()).unwrap_or_default();
+        loop {
+            let before = progress();
+            tokio::time::sleep(REGISTRY_HEAD_START).await;
+
+            let is_unpacking = before.bytes > 0 && before.bytes_done == before.bytes;
+            if progress() == before && !is_unpacking {
+                return;
+            }
+        }
     }
 
     /// Returns what a tag refers to on this node, or `None` if Docker does not respond.
@@ -53,13 +125,26 @@ impl Shared {
         Some(LocalTag { digests: registry_digests(&found, &name), id: found.id, is_running })
     }
 
-    /// Replaces the tag of a container that is pinned to a local image by the image's ID, if the tag has moved.
+    /// Replaces the image by the name under which Docker has it: the tag of the cluster's copy, or the ID of a pinned
+    /// local image whose tag has moved.
     pub(super) async fn with_pinned_image(
         &self,
         client: &Docker,
         container: &Container,
     ) -> Result<Container> {
+        if let Some(key) = image_key(container) {
+            let tag = copy_tag(&key);
+            if key.is_built() || self.daemon.optional(client.inspect_image(&tag).await)?.is_some() {
+                return Ok(with_local_image(container.clone(), tag));
+            }
+        }
+
         let (tag, mut container) = (&container.settings.image, container.clone());
+        // A digest cannot move, so another pull would only make the start depend on the registry.
+        if container.settings.pull == Pull::Always && image_key(&container).is_some() {
+            container.settings.pull = Pull::Missing;
+        }
+
         let Some(id) = container.settings.local.as_ref().and_then(|local| local.id.clone()) else {
             return Ok(container);
         };
@@ -72,9 +157,7 @@ impl Shared {
                  and use `minijob run` again"
             ))));
         }
-        container.sandbox.iter_mut().for_each(|sandbox| sandbox.settings.image.clone_from(&id));
-        (container.settings.image, container.settings.pull) = (id, Pull::Never);
-        Ok(container)
+        Ok(with_local_image(container, id))
     }
 
     async fn has_image(&self, client: &Docker, container: &Container) -> Result<bool> {
@@ -154,4 +237,16 @@ impl Shared {
             Err(error) => Err(DockerError::Image(error)),
         }
     }
+}
+
+fn image_key(container: &Container) -> Option<ImageKey> {
+    ImageKey::of(namespaces::of(&container.job), &container.settings)
+}
+
+fn with_local_image(mut container: Container, name: String) -> Container {
+    container.sandbox = container.sandbox.map(|sandbox| Box::new(with_local_image(*sandbox, name.clone())));
+    container.settings.image = name;
+    container.settings.digest = None;
+    container.settings.pull = Pull::Never;
+    container
 }

@@ -92,6 +92,12 @@ impl Shared {
     ) -> Result<ContainerInspectResponse> {
         let client = token.run_until_cancelled(self.daemon.await_client()).await;
         let client = client.ok_or(DockerError::Canceled)??;
+        // The container of an earlier attempt can restart without its image.
+        if let Err(error) = self.obtain_by_digest(&client, &spec.id, container, token).await
+            && self.find(&client, &spec.id).await?.is_none()
+        {
+            return Err(error);
+        }
         let container = &self.with_pinned_image(&client, container).await?;
         if container.settings.pull == Pull::Always {
             self.pull(&client, &spec.id, container, token).await?;

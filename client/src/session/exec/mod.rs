@@ -1,6 +1,7 @@
 //! Runs an exec command for a server. It uses a separate connection, so that its output never delays a
 //! heartbeat.
 
+mod image;
 mod one_off;
 mod port_forward;
 mod volumes;
@@ -103,6 +104,9 @@ async fn run(
 ) -> Result<exec_end::Kind, exec_end::Kind> {
     if let Some(port) = request.forward {
         return port_forward::run(&ops.tasks.local_allocs, AllocId(request.alloc_id), port, down, up).await;
+    }
+    if let Some(image_request) = &request.image {
+        return Ok(image::run(ops, image_request, down, up).await);
     }
     if let Some(volume_request) = request.volumes {
         return volumes::run(ops, volume_request, down, up).await;

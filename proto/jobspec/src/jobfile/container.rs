@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use proto::model::{Auth, Container, Healthcheck, Logging, Network, Pull};
+use proto::model::{Auth, Build, Container, Healthcheck, Logging, Network, Pull};
 
 use super::emit::{YamlWriter, in_flow};
 use super::keys::Shape::{Name, Section, Text};
 use super::keys::{Level, keys, keywords};
 use super::syntax::{Syntax, boolean, duration, integer, keyword, section, size, strings, text, text_map};
 use super::table::{self, Table, is_unset};
-use super::{isolation, networks};
+use super::{build, isolation, networks};
 use crate::validate::RETRIES;
 use crate::yaml::{Node, Reader, Value};
 
@@ -21,7 +21,7 @@ keys!(DOCKER_KEYS: Level::Docker => Container {
     name: text().optional(), "The container's name in Docker (default: generated)";
     anonymous_volumes: strings("write `anonymous_volumes: [/data]`"),
         "Paths that get a volume of their own, like an image's `VOLUME`";
-    ephemeral: boolean(), "Remove the anonymous volumes with the allocation, so that it can fail over";
+    ephemeral: boolean(), "Give each allocation empty anonymous volumes, so that it can fail over";
     recreate: boolean(), "Restart the task when its container is unhealthy, and create a new container at every restart";
     ports: list().with_shape(Name.list()),
         "The group's ports that the container listens on (default: all, if it is the only main task)";
@@ -133,13 +133,15 @@ const PROCESS_ONLY_KEYS: [(&str, &str); 6] = [
 ];
 
 /// Decodes the container settings of a task, and reports keys that only apply to processes.
-pub(super) fn container(reader: &mut Reader<'_>, table: &Table<'_>, image: &Node) -> Container {
+pub(super) fn container(reader: &mut Reader<'_>, table: &Table<'_>) -> Container {
     for (key, hint) in PROCESS_ONLY_KEYS {
         if table.get_non_null(key).is_some() {
             reader.error(table.key_at(key), format!("`{key}` is not supported for container tasks"), hint);
         }
     }
-    let mut container = Container::new(reader.text(image, "image").unwrap_or_default());
+    let image = table.get_non_null("image").map(|node| reader.text(node, "image").unwrap_or_default());
+    let mut container = Container::new(image.unwrap_or(Build::UNNAMED));
+    container.build = table.get_non_null("build").map(|node| build::build(reader, node));
     container.entrypoint = table.get_non_null("entrypoint").map(|node| decode_entrypoint(reader, node));
     if let Some(node) = table.get("docker") {
         container = DOCKER_KEYS.decode_node(reader, node, "docker", container);
@@ -202,15 +204,24 @@ pub(super) fn render_container(out: &mut YamlWriter, container: &Container) {
         container.local.as_ref().and_then(|local| Some(format!("{} on {}", local.id.as_ref()?, local.node)));
     match container.digest.as_ref().or(local.as_ref()) {
         Some(digest) => out.text_with_comment("image", &container.image, digest),
+        None if container.image == Build::UNNAMED => {}
         None => out.text("image", &container.image),
+    }
+    if let Some(build) = &container.build {
+        build::render_build(out, build);
     }
     match &container.entrypoint {
         Some(program) => out.list("entrypoint", program),
         None => out.comment("entrypoint: from the image"),
     }
     let (entrypoint, digest) = (container.entrypoint.clone(), container.digest.clone());
-    let plain =
-        Container { entrypoint, digest, local: container.local.clone(), ..Container::new(&container.image) };
+    let plain = Container {
+        entrypoint,
+        digest,
+        local: container.local.clone(),
+        build: container.build.clone(),
+        ..Container::new(&container.image)
+    };
     if out.should_write(*container != plain) {
         let mut keys =
             vec!["network", "networks", "name", "anonymous_volumes", "ephemeral", "recreate", "pull"];

@@ -8,7 +8,8 @@ use crate::yaml::{Mark, Node, Reader, Source, Value};
 pub(super) fn reject_foreign_yaml(reader: &mut Reader<'_>, root: &Node) -> bool {
     let Value::Map(pairs) = &root.value else { return false };
     let entry = |name: &str| root.entry(name).map(|(key, value)| (key.at, value));
-    let has_job_keys = ["command", "image", "tasks", "groups", "jobs"].iter().any(|key| entry(key).is_some());
+    let has_job_keys =
+        ["command", "image", "build", "tasks", "groups", "jobs"].iter().any(|key| entry(key).is_some());
     let compose = match (entry("services"), entry("version"), entry("include")) {
         _ if has_job_keys => None,
         (Some((at, services)), ..) if services.is_map() => Some(at),

@@ -107,6 +107,7 @@ levels! {
     Docker: "`docker`", container::DOCKER_KEYS;
     Auth: "`auth`", container::AUTH_KEYS;
     Healthcheck: "`healthcheck`", container::HEALTHCHECK_KEYS;
+    Build: "`build`", build::BUILD_KEYS;
     Logging: "`logging`", container::LOGGING_KEYS;
     Template: "a template", templates::TEMPLATE_KEYS;
     OnChange: "`on_change`", templates::ON_CHANGE_KEYS;

@@ -6,6 +6,7 @@
 //! finds all errors of a file. The rules that a decoded job must satisfy are in [`crate::validate`].
 
 mod artifacts;
+mod build;
 mod container;
 mod depends;
 mod emit;

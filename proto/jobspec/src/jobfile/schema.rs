@@ -44,7 +44,7 @@ fn job_schema() -> Value {
         "else": {
             "if": {"required": ["tasks"]},
             "then": {"$ref": "#/$defs/tasks", "required": ["name"]},
-            "else": {"$ref": "#/$defs/short", "required": ["name"], "anyOf": [{"required": ["command"]}, {"required": ["image"]}]},
+            "else": {"$ref": "#/$defs/short", "required": ["name"], "anyOf": [{"required": ["command"]}, {"required": ["image"]}, {"required": ["build"]}]},
         },
     })
 }

@@ -18,6 +18,7 @@ keys!(TASK_KEYS: Level::Task => Task {
     command(manual): Text,
         "The program to run: an absolute path, a path relative to the job file, or a name in PATH; not split at spaces";
     image(manual): Text, "The container image to run instead of a `command`";
+    build(manual): Text.or(Section(Level::Build)), "A directory with a Dockerfile, which `minijob run` builds and uploads";
     entrypoint(manual): Text.list().or(Text), "Overrides the image's entrypoint";
     args: Syntax::printed_by(Text.list(), YamlWriter::list),
         "The program's arguments (default for containers: from the image)";
@@ -123,10 +124,10 @@ fn has_artifacts(table: &Table<'_>) -> bool {
     table.get("artifacts").is_some_and(|node| matches!(&node.value, Value::List(items) if !items.is_empty()))
 }
 
-/// Decodes a container if the task has an `image`, and a command otherwise.
+/// Decodes a container if the task has an `image` or a `build`, and a command otherwise.
 fn program(reader: &mut Reader<'_>, table: &Table<'_>) -> Program {
-    match table.get_non_null("image") {
-        Some(image) => Program::Container(Box::new(container::container(reader, table, image))),
+    match table.get_non_null("image").or(table.get_non_null("build")) {
+        Some(_) => Program::Container(Box::new(container::container(reader, table))),
         None => {
             container::reject_container_keys(reader, table);
             Program::Command(command(reader, table))

@@ -91,6 +91,13 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, container: &Container, gr
         let hint = "for example `nginx:1.25` or `registry.local:5000/shop:1.4`";
         report.add(at.key("image"), format!("`image` is {}, which is {reason}", quote(&image))).hint(hint);
     }
+    if container.build.is_none()
+        && image.starts_with(proto::images::BUILT_PREFIX)
+        && !container.image.contains("@sha256:")
+    {
+        let message = format!("`image` is {}, but a built image is named by its digest", quote(&image));
+        report.add(at.key("image"), message).hint("use `build`, or copy the name from `minijob export`");
+    }
     let entrypoint = container.entrypoint.as_deref().unwrap_or_default();
     report.list(at.key("entrypoint"), entrypoint, ARGS_PER_TASK, |report, at, word| report.no_nul(at, word));
 

@@ -20,12 +20,19 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Input = mpsc::Sender<Result<v1::ExecInput, Status>>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Method {
+    Exec,
+    UploadImage,
+}
+
 /// Runs the command from the first message and streams its output. Dropping the stream hangs up the command.
 ///
 /// # Errors
 /// The errors of [`handlers::exec`], or `invalid` if the first message is late or is not a start message.
 pub(super) async fn run(
     call: Call<'_>,
+    method: Method,
     mut inbound: Streaming<v1::ExecRequest>,
 ) -> Result<impl Stream<Item = Result<v1::ExecOutput, Status>> + Send + use<>, Status> {
     let first = timeout(START_TIMEOUT, inbound.message()).await;
@@ -33,11 +40,15 @@ pub(super) async fn run(
     let Some(exec_request::Kind::Start(start)) = first.and_then(|first| first.kind) else {
         return Err(Error::invalid("the first message must specify the command").into());
     };
-    let v1::ExecStart { namespace, alloc, task, command, one_off, archive, forward } = start;
+    let v1::ExecStart { namespace, alloc, task, command, one_off, archive, forward, upload } = start;
     let query = TaskQuery { namespace, alloc, task };
     let command = command.unwrap_or_default();
     let needs_explicit_end = forward.is_some();
+    // The route of an upload does not require the right to `exec`, so it must not reach the other handlers.
     let ExecChannels { input, output } = match (archive, forward) {
+        _ if method == Method::UploadImage => {
+            handlers::upload_image(call, &query, upload.unwrap_or_default()).await?
+        }
         (Some(options), _) => handlers::archive(call, &query.namespace, &query.alloc, options).await?,
         (None, Some(options)) => handlers::port_forward(call, &query, options).await?,
         (None, None) => handlers::exec(call, &query, command, one_off).await?,

@@ -58,6 +58,7 @@ impl v1::control_server::Control for Streams {
     type ListAuditStream = Streamed<Document>;
     type LogsStream = Streamed<v1::LogChunk>;
     type ExecStream = Streamed<v1::ExecOutput>;
+    type UploadImageStream = Streamed<v1::ExecOutput>;
     type GetSnapshotStream = Streamed<v1::SnapshotPart>;
 
     async fn events(&self, request: Request<Document>) -> Reply<Self::EventsStream> {
@@ -78,7 +79,18 @@ impl v1::control_server::Control for Streams {
 
     async fn exec(&self, request: Request<Streaming<v1::ExecRequest>>) -> Reply<Self::ExecStream> {
         let caller = caller_of(&request)?.clone();
-        Ok(Response::new(Box::pin(exec::run(self.0.call(&caller), request.into_inner()).await?)))
+        Ok(Response::new(Box::pin(
+            exec::run(self.0.call(&caller), exec::Method::Exec, request.into_inner()).await?,
+        )))
+    }
+
+    async fn upload_image(
+        &self,
+        request: Request<Streaming<v1::ExecRequest>>,
+    ) -> Reply<Self::UploadImageStream> {
+        let caller = caller_of(&request)?.clone();
+        let output = exec::run(self.0.call(&caller), exec::Method::UploadImage, request.into_inner()).await?;
+        Ok(Response::new(Box::pin(output)))
     }
 
     async fn get_snapshot(&self, request: Request<v1::GetSnapshotRequest>) -> Reply<Self::GetSnapshotStream> {

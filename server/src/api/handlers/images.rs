@@ -40,6 +40,10 @@ pub(super) async fn pin_images(
     if images::all(job).is_empty() {
         return Ok(ImageReport::default());
     }
+    if job.containers_mut().any(|container| container.build.is_some()) {
+        let hint = "submit the file with `minijob run`, which builds the image, or use `image` instead";
+        return Err(Error::invalid("the job has `build`, but servers do not build images").hint(hint));
+    }
     images::unpin(job);
     let state = call.cluster.snapshot();
     let current = state.jobs.get(&job.key).map(|record| &*record.current().job);

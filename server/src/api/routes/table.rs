@@ -17,12 +17,14 @@ use crate::api::{Context, grpc, http};
 /// The gRPC methods that are not operations of [`proto::api`].
 const OTHER_RPCS: &[(&str, Access, Mode)] = &[
     ("Control/Exec", Needs(Exec), LeaderWrite),
+    ("Control/UploadImage", Needs(api::Capability::Submit), LeaderWrite),
     ("Control/GetSnapshot", Needs(Admin), LeaderRead),
     ("Control/RestoreSnapshot", Needs(Admin), LeaderWrite),
     // Agents.
     ("Agent/Session", Needs(Node), LocalWrite),
     ("Agent/Logs", Needs(Node), LocalWrite),
     ("Agent/Exec", Needs(Node), LocalWrite),
+    ("Agent/FetchImage", Needs(Node), LocalWrite),
     ("Enrollment/Renew", Needs(Node), LocalWrite),
     ("Enrollment/GetOwnNode", Needs(Node), LocalRead),
     ("Enrollment/GetCa", Enrollment, LocalRead),
@@ -45,7 +47,14 @@ const OTHER_RPCS: &[(&str, Access, Mode)] = &[
 pub(in crate::api) fn has_request_stream(uri: &Uri) -> bool {
     matches!(
         uri.path().strip_prefix(api::grpc::PATH_PREFIX),
-        Some("Control/Exec" | "Control/RestoreSnapshot" | "Agent/Session" | "Agent/Logs" | "Agent/Exec")
+        Some(
+            "Control/Exec"
+                | "Control/UploadImage"
+                | "Control/RestoreSnapshot"
+                | "Agent/Session"
+                | "Agent/Logs"
+                | "Agent/Exec"
+        )
     )
 }
 

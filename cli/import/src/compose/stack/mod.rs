@@ -71,9 +71,9 @@ pub(super) fn prepare(project: &mut Project<'_>, root: &mut Node) {
         let text = "`.env` is not read, as with `docker stack deploy`; to use it, pass `--env-file .env`";
         project.inform(Project::start(), text);
     }
-    let builds = project.options.builds;
-    let is_ignored = |key: &str| IGNORED.contains(&key) && !(builds && key == "build");
     for (_, service) in super::load::root_entries(root, "services").into_iter().flatten() {
+        let builds = project.options.builds || service.get("image").is_none();
+        let is_ignored = |key: &str| IGNORED.contains(&key) && !(builds && key == "build");
         let Value::Map(entries) = &mut service.value else { continue };
         for (key, _) in entries.extract_if(.., |(key, _)| is_ignored(&key.text)) {
             project.inform(key.at, format!("`{}` is ignored, as in Swarm", key.text));

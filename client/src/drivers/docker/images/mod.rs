@@ -1,6 +1,7 @@
 //! Manages the node's images. Concurrent requests share one pull, and long-unused images are removed. Images
 //! that the agent did not pull are never removed.
 
+mod copies;
 mod credentials;
 mod digest;
 mod error;
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use credentials::find as find_credentials;
+pub use copies::{Peers, copy_tag};
 pub use digest::registry_digests;
 pub use error::ImageError;
 use parking_lot::Mutex;
@@ -36,6 +37,8 @@ pub(crate) const IMAGE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 pub struct Config {
     /// Path of the file that lists the images that the agent pulled.
     pub record: PathBuf,
+    /// The directory for the copies that the node keeps for the cluster.
+    pub store: PathBuf,
     /// Registry credentials in the format of Docker's `config.json`. Takes precedence over that file.
     pub auth_file: Option<PathBuf>,
     /// How long an unused image is kept.
@@ -50,6 +53,7 @@ impl Config {
     pub fn new(data_dir: &Path) -> Self {
         Self {
             record: data_dir.join("images.json"),
+            store: data_dir.join("images"),
             auth_file: None,
             retention: IMAGE_RETENTION,
             stall_timeout: PULL_STALL_TIMEOUT,
@@ -66,6 +70,7 @@ pub struct Images(Arc<Inner>);
 struct Inner {
     config: Config,
     own_tags: Record,
+    copies: copies::Copies,
     pulls: Mutex<Vec<ActivePull>>,
 }
 
@@ -74,7 +79,8 @@ impl Images {
     #[must_use]
     pub fn new(config: Config) -> Self {
         let own_tags = Record::load(&config.record);
-        Self(Arc::new(Inner { config, own_tags, pulls: Mutex::default() }))
+        let copies = copies::Copies::new(images::Store::new(config.store.clone()));
+        Self(Arc::new(Inner { config, own_tags, copies, pulls: Mutex::default() }))
     }
 
     /// Returns whether a namespace may run the image with this Docker ID. An image that was downloaded with the

@@ -52,6 +52,10 @@ impl Service for Scripted {
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
+    async fn fetch_image(&self, _: Request<v1::FetchImageRequest>) -> Result<Response<v1::Done>, Status> {
+        Err(Status::not_found("there is no other node"))
+    }
+
     async fn exec(
         &self,
         request: Request<Streaming<v1::ExecUp>>,

@@ -59,7 +59,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
     (
         Deployer,
         JOB,
-        "PutJob StopJob ScaleJob StartJob RevertJob RestartJob RestartAlloc Signal SetService ReleaseVolume \
+        "UploadImage PutJob StopJob ScaleJob StartJob RevertJob RestartJob RestartAlloc Signal SetService ReleaseVolume \
         AcceptVolume POST/volumes/_/accept MoveVolume PlanJob ExportJob PutJobFile PlanJobFile PromoteDeployment PauseDeployment ResumeDeployment \
         FailDeployment POST/jobs DELETE/jobs/_ GET/jobs/_/export POST/jobs/_/scale \
         POST/jobs/_/start POST/jobs/_/restart POST/jobs/_/revert POST/plan POST/allocs/_/restart POST/allocs/_/signal \
@@ -160,7 +160,7 @@ impl Samples {
     /// Encodes the request for a gRPC method. It is an empty message if the method names no job.
     fn grpc_body(&self, method: &str) -> Vec<u8> {
         let mut message = self.0.get(method).map(|request| request.encode_to_vec()).unwrap_or_default();
-        if method == "Exec" {
+        if matches!(method, "Exec" | "UploadImage") {
             let command = Some(v1::ExecCommand { argv: vec!["ls".into()], ..Default::default() });
             let start = v1::ExecStart {
                 namespace: "shop".into(),

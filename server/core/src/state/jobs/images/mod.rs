@@ -1,6 +1,7 @@
 //! Pins image tags to digests at submission, so that all allocations of a job version run the same image.
 
 mod choice;
+pub mod copies;
 
 use std::collections::{BTreeMap, BTreeSet};
 

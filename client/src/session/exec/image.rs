@@ -1,0 +1,63 @@
+//! Sends, receives or saves an image for the leader.
+
+use std::io;
+
+use images::Link;
+use proto::error::Error;
+use proto::images::ImageRequest;
+use proto::wire::v1::{ExecInput, exec_end, exec_input, exec_output};
+use tonic::Streaming;
+
+use super::{OutputSender, aborted, not_started, send};
+use crate::node::problems::Problem;
+use crate::session::task_ops::TaskOps;
+
+pub(super) async fn run(
+    ops: &TaskOps,
+    request: &[u8],
+    down: &mut Streaming<ExecInput>,
+    up: &OutputSender,
+) -> exec_end::Kind {
+    let (link, to_link, mut from_link) = Link::new();
+    let forward_output = async {
+        while let Some(bytes) = from_link.recv().await {
+            send(up, exec_output::Kind::Stdout(bytes)).await;
+        }
+    };
+    let forward_input = async {
+        while let Ok(Some(ExecInput { kind: Some(exec_input::Kind::Stdin(bytes)) })) = down.message().await {
+            // If the request has stopped reading, its result says why.
+            to_link.send(bytes).await.ok();
+        }
+    };
+
+    let result = tokio::select! {
+        (result, ()) = futures::future::join(serve(ops, request, link), forward_output) => result,
+        () = forward_input => return aborted("the server disconnected"),
+    };
+    let Err(error) = result else { return exec_end::Kind::Code(0) };
+
+    if error.kind() == io::ErrorKind::StorageFull {
+        ops.tasks
+            .conditions
+            .raise("image copies", Problem::one_time(format!("cannot keep a copy of an image: {error}")));
+    }
+    not_started(0, Error::refused(error.to_string()))
+}
+
+async fn serve(ops: &TaskOps, request: &[u8], link: Link) -> io::Result<()> {
+    let (images, daemon) =
+        ops.driver().containers().images().ok_or_else(|| io::Error::other("the node runs no containers"))?;
+
+    match proto::encoding::decode(request).map_err(io::Error::other)? {
+        ImageRequest::Receive { key, id } => images.receive(key, id, link).await,
+        ImageRequest::Save(key) => {
+            images.save_copy(&daemon.client().await.map_err(io::Error::other)?, key).await
+        }
+        ImageRequest::Send(key) => {
+            images
+                .in_store(move |store| link.serve(&mut store.get(&key).ok_or(io::ErrorKind::NotFound)?))
+                .await
+        }
+    }
+}

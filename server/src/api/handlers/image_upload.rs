@@ -1,0 +1,107 @@
+//! Passes an image from the CLI to one node, and copies it to a second one.
+
+use futures::StreamExt as _;
+use proto::api::Capability;
+use proto::error::Error;
+use proto::ids::NodeId;
+use proto::images::{Digest, ImageKey, ImageRequest};
+use proto::wire::v1::{self, exec_end, exec_input, exec_output};
+use server_core::state::images::copies;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{Call, TaskQuery, logs};
+use crate::sessions::{ExecChannels, Hub, ImageSender};
+
+const QUEUED_MESSAGES: usize = 4;
+/// The nodes that are tried for the second copy. The leader tries the others in the background.
+const SECOND_NODES: usize = 3;
+
+/// The output has `started` once the first node has the image, and a notice if no second node has taken it.
+///
+/// # Errors
+/// `forbidden` without the right to submit the job, or `refused` if no node with Docker answers.
+pub async fn upload_image(
+    Call { context, cluster, caller, .. }: Call<'_>,
+    query: &TaskQuery,
+    options: v1::UploadOptions,
+) -> Result<ExecChannels, Error> {
+    let job = caller.job_key(&query.namespace, &query.alloc)?;
+    caller.require_job(Capability::Submit, &job)?;
+    logs::require_leader(cluster, "uploads")?;
+    if !proto::names::is_name(&job.namespace) || !proto::names::is_name(&job.name) {
+        return Err(Error::invalid("the upload names no valid job"));
+    }
+    let id =
+        Digest::try_from(options.id).map_err(|reason| Error::invalid(format!("the image ID is {reason}")))?;
+    let key = ImageKey::built(&job, &id);
+
+    let hub = context.hub.clone();
+    let inventory = hub.image_inventory().await;
+    let runners = options.nodes.into_iter().map(NodeId).collect();
+    let rank = |first| copies::rank(&cluster.snapshot(), &key, &runners, &inventory, first);
+    let nodes = rank(None);
+    let first = *nodes.get(options.attempt as usize % nodes.len().max(1)).ok_or_else(|| {
+        Error::refused("no node with Docker has answered").hint("run `minijob node status`")
+    })?;
+    let others = rank(Some(first));
+
+    cluster.audit(caller, "image upload", format!("{job} {id}")).await?;
+    let request = ImageRequest::Receive { key: key.clone(), id: id.clone() };
+    let receiver = hub.open_image(first, request, Some(caller.requester())).await?;
+
+    let (input, parts) = mpsc::channel(QUEUED_MESSAGES);
+    let (client, output) = mpsc::channel(QUEUED_MESSAGES);
+    tokio::spawn(async move {
+        let parts = ReceiverStream::new(parts).map(data_of);
+        let sender = ImageSender { parts, ask: |bytes| send(&client, exec_output::Kind::Stdout(bytes)) };
+
+        let end = match hub.relay_image(sender, first, receiver).await {
+            Ok(()) => {
+                send(&client, exec_output::Kind::Started(v1::ExecStarted {})).await;
+                if let Err(error) = add_second_copy(&hub, &key, &id, first, &others).await {
+                    send(
+                        &client,
+                        exec_output::Kind::Notice(format!("only one node has the image: {}", error.message)),
+                    )
+                    .await;
+                }
+                exec_end::Kind::Code(0)
+            }
+            Err(Error { kind, message, hint, .. }) => {
+                exec_end::Kind::Aborted(v1::AgentError { kind: kind.as_str().to_owned(), message, hint })
+            }
+        };
+        send(&client, exec_output::Kind::End(v1::ExecEnd { kind: Some(end) })).await;
+    });
+    Ok(ExecChannels { input, output })
+}
+
+async fn add_second_copy(
+    hub: &Hub,
+    key: &ImageKey,
+    id: &Digest,
+    from: NodeId,
+    others: &[NodeId],
+) -> Result<(), Error> {
+    let mut result = Ok(());
+    for to in others.iter().take(SECOND_NODES) {
+        result = hub.copy_image(key, id, from, *to).await;
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+fn data_of(message: Result<v1::ExecInput, tonic::Status>) -> Result<bytes::Bytes, Error> {
+    match message.map_err(|status| Error::invalid(status.message()))?.kind {
+        Some(exec_input::Kind::Stdin(bytes)) => Ok(bytes),
+        _ => Err(Error::invalid("the upload has ended early")),
+    }
+}
+
+/// A client that has disconnected also ends its input.
+async fn send(client: &mpsc::Sender<v1::ExecOutput>, kind: exec_output::Kind) {
+    client.send(v1::ExecOutput { kind: Some(kind) }).await.ok();
+}
