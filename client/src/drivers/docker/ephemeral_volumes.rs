@@ -92,8 +92,12 @@ impl Shared {
             client.list_volumes(Some(ListVolumesOptions { filters: Some(self.owner.filter()) })).await;
         let mut volumes = self.daemon.check(listed)?.volumes.unwrap_or_default();
 
-        // A start records its run before it ends, so this order misses no allocation.
+        // An allocation has a start, then a container, and then the record of a run. This order therefore misses none.
         let mut live: Vec<AllocId> = self.starting.lock().keys().map(|id| AllocId(id.alloc)).collect();
+        let containers = self.list_containers(client, self.owner.filter()).await?;
+        live.extend(
+            containers.iter().filter_map(|container| label::alloc(container.labels.as_ref()?)).map(AllocId),
+        );
         live.extend(self.runs.allocs().await);
 
         volumes.retain(|volume| {
