@@ -12,6 +12,8 @@ pub const MAX_SERVERS: usize = 32;
 pub struct Address {
     authority: String,
     scheme: Scheme,
+    /// The SSH destination through which the CLI connects.
+    ssh: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,11 +27,26 @@ enum Scheme {
 /// An address without a scheme equals the same address with `http://`.
 impl PartialEq for Address {
     fn eq(&self, other: &Self) -> bool {
-        (&self.authority, self.is_secure()) == (&other.authority, other.is_secure())
+        (&self.authority, &self.ssh, self.is_secure()) == (&other.authority, &other.ssh, other.is_secure())
     }
 }
 
-const DEFAULT_PORT: u16 = 4650;
+pub const DEFAULT_PORT: u16 = 4650;
+
+/// Parses an IP address with an optional port.
+pub fn parse_with_default_port(text: &str) -> Result<SocketAddr, String> {
+    text.trim_matches(['[', ']'])
+        .parse()
+        .map(|ip| SocketAddr::new(ip, DEFAULT_PORT))
+        .or_else(|_| parse_listen(text))
+}
+
+/// Returns whether `text` has the form `[USER@]HOST`. `ssh` must not take it for an option, or pass it to a shell.
+#[must_use]
+pub fn is_ssh_destination(text: &str) -> bool {
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-:".contains(character);
+    text.split('@').all(|part| !part.is_empty() && !part.starts_with('-') && part.chars().all(is_allowed))
+}
 
 /// Parses a listen address, which consists of an IP address and a port.
 pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
@@ -44,7 +61,7 @@ pub fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 impl Default for Address {
     /// Returns the address of a server on this host.
     fn default() -> Self {
-        Self { authority: format!("127.0.0.1:{DEFAULT_PORT}"), scheme: Scheme::Unspecified }
+        Self { authority: format!("127.0.0.1:{DEFAULT_PORT}"), scheme: Scheme::Unspecified, ssh: None }
     }
 }
 
@@ -54,6 +71,15 @@ impl Address {
     /// # Errors
     /// `Kind::Invalid` if an entry is not an address, or if the list is empty or too long.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, Error> {
+        let addresses = Self::parse_list_with_ssh(text)?;
+        if addresses.iter().any(|address| address.ssh.is_some()) {
+            return Err(Error::invalid("only a context and --addr can lead through SSH"));
+        }
+        Ok(addresses)
+    }
+
+    /// Like [`Self::parse_list`], but also accepts `ssh://USER@HOST/ADDRESS`.
+    pub fn parse_list_with_ssh(text: &str) -> Result<Vec<Self>, Error> {
         let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
         if parts.is_empty() || parts.len() > MAX_SERVERS {
             let message = format!("`{text}` lists {} servers: expected 1 to {}", parts.len(), MAX_SERVERS);
@@ -63,7 +89,29 @@ impl Address {
     }
 
     #[must_use]
+    pub fn ssh(&self) -> Option<&str> {
+        self.ssh.as_deref()
+    }
+
+    /// Returns the address as a context has it.
+    #[must_use]
+    pub fn with_route(&self) -> String {
+        self.ssh
+            .as_ref()
+            .map_or_else(|| self.host_and_port(), |host| format!("ssh://{host}/{}", self.authority))
+    }
+
+    /// Returns the address with the local end of its SSH tunnel in place of the server.
+    #[must_use]
+    pub fn through(&self, tunnel: SocketAddr) -> Self {
+        Self { authority: tunnel.to_string(), scheme: self.scheme, ssh: None }
+    }
+
+    #[must_use]
     pub fn url(&self) -> String {
+        if self.ssh.is_some() {
+            return self.with_route();
+        }
         let scheme = if self.is_secure() { "https" } else { "http" };
         format!("{scheme}://{}", self.authority)
     }
@@ -93,7 +141,7 @@ impl Address {
     pub fn is_loopback(&self) -> bool {
         let host = self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        self.ssh.is_none() && (host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()))
     }
 
     fn parse(part: &str) -> Result<Self, Error> {
@@ -101,6 +149,19 @@ impl Address {
             let hint = "use the form `http://10.0.0.1:4650`";
             Error::invalid(format!("invalid server address `{part}`: {reason}")).hint(hint)
         };
+        if let Some(rest) = part.strip_prefix("ssh://") {
+            let parts = rest
+                .split_once('/')
+                .filter(|(host, server)| is_ssh_destination(host) && !server.contains('/'));
+            let (host, server) = parts.ok_or_else(|| {
+                invalid("expected a host and a server").hint("use the form `ssh://ops@host/10.0.0.1`")
+            })?;
+            return Ok(Self { ssh: Some(host.to_owned()), ..Self::parse(server)? });
+        }
+        if part.parse::<std::net::Ipv6Addr>().is_ok() {
+            return Self::parse(&format!("[{part}]"));
+        }
+
         let (scheme, rest) = match (part.strip_prefix("http://"), part.strip_prefix("https://")) {
             (Some(rest), _) => (Scheme::Http, rest),
             (_, Some(rest)) => (Scheme::Https, rest),
@@ -114,7 +175,7 @@ impl Address {
         if parsed.host().is_empty() || parsed.port_u16().is_none() || authority.contains('@') {
             return Err(invalid("expected a host and a port"));
         }
-        Ok(Self { authority, scheme })
+        Ok(Self { authority, scheme, ssh: None })
     }
 }
 

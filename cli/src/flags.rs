@@ -98,6 +98,9 @@ const RULES: &[Rule] = &[
         "cannot be used with `--take-over`; remove the running stack with `docker stack rm` first"),
     Rule(Only("convert"), With("--alerts"), "--node --namespace", "has no effect with `--alerts`"),
     Rule(Only("status"), Without("target"), "--all", "applies only to one job: `minijob status --all JOB`"),
+    Rule(Only("up"), Without("--ssh"), "--ingress --email --release --yes", "requires `--ssh`"),
+    Rule(Only("up"), Without("--ssh --join"), "--key-file", "requires `--join` or `--ssh`"),
+    Rule(Only("up"), Without("--ingress"), "--email", "requires `--ingress`"),
     Rule(Only("volume restore"), Without("--from"), "--backup --yes --var --var-file", "requires `--from`"),
     Rule(Only("volume restore"), Without("--from --finish"), "--detach --timeout", "requires `--from` or `--finish`"),
 

@@ -6,6 +6,7 @@ pub mod token;
 
 mod failure;
 mod pinned_ca;
+mod ssh_tunnel;
 
 pub use failure::{is_transient, stream_error};
 pub use read::{fetch, send, with_servers};
@@ -39,6 +40,8 @@ use token::Token;
 
 /// A server that is up accepts a connection within one round trip.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same with a login through SSH.
+const SSH_CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time for a response, in addition to the wait time of a blocking read.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request is retried while the cluster has no leader. Three elections fit in this time.
@@ -76,6 +79,8 @@ pub async fn pause_for_outage(is_reported: &mut bool, stderr: Stderr, notice: &s
 /// A client for the servers of one cluster. Consecutive requests may go to different servers.
 pub struct Servers {
     addresses: Vec<Address>,
+    /// The local end of each address that leads through SSH.
+    tunnels: Vec<tokio::sync::OnceCell<std::net::SocketAddr>>,
     token: Option<Token>,
     /// The CA against which TLS connections are verified.
     trust: Option<Credentials>,
@@ -130,6 +135,8 @@ impl Servers {
         let dev = dev_server::read();
         let of_token = global.token_cluster().map(|cluster| cluster.addresses.join(","));
         let addresses = match (given.or(of_token.as_deref()), &dev) {
+            // A pasted token must not choose a host for the user's SSH keys.
+            (Some(text), _) if given.is_some() => Address::parse_list_with_ssh(text)?,
             (Some(text), _) => Address::parse_list(text)?,
             (None, Some(server)) => Address::parse_list(&server.addr)?,
             (None, None) => vec![Address::default()],
@@ -179,6 +186,13 @@ impl Servers {
         self.order().first().map(|index| self.addresses[*index].url()).unwrap_or_default()
     }
 
+    /// Returns the local URL of the most recently used server, if it is reached through SSH.
+    #[must_use]
+    pub fn tunnel_url(&self) -> Option<String> {
+        let index = *self.order().first()?;
+        Some(self.addresses[index].through(*self.tunnels[index].get()?).url())
+    }
+
     /// Builds the client. It uses TLS if the token names a CA, or if a CA file is given or is found
     /// next to a local server's token file.
     fn from_parts(
@@ -196,7 +210,7 @@ impl Servers {
         let pinned_ca = cluster.map(|cluster| PinnedCa::new(cluster.fingerprint));
 
         let has_ca = trust.is_some() || pinned_ca.is_some();
-        let addresses =
+        let addresses: Vec<Address> =
             if has_ca { addresses.into_iter().map(Address::prefer_tls).collect() } else { addresses };
         if let Some(address) = addresses.iter().find(|address| address.is_secure() && !has_ca) {
             let message = format!("no CA certificate to verify {}", address.url());
@@ -205,6 +219,7 @@ impl Servers {
             return Err(Error::invalid(message).hint(hint));
         }
         Ok(Self {
+            tunnels: vec![tokio::sync::OnceCell::new(); addresses.len()],
             addresses,
             token,
             trust,
@@ -332,9 +347,17 @@ impl Servers {
         {
             return Ok(client.clone());
         }
-        let address = &self.addresses[index];
+
+        let (mut address, mut connect_timeout) = (self.addresses[index].clone(), CONNECT_TIMEOUT);
+        if let Some(host) = address.ssh() {
+            let open = || ssh_tunnel::open(host.to_owned(), address.host_and_port());
+            address = address.through(*self.tunnels[index].get_or_try_init(open).await?);
+            connect_timeout = SSH_CONNECT_TIMEOUT;
+        }
+
+        let address = &address;
         let endpoint = Endpoint::from_shared(format!("http://{}", address.host_and_port()))?
-            .connect_timeout(CONNECT_TIMEOUT)
+            .connect_timeout(connect_timeout)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT);

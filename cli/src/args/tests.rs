@@ -31,6 +31,7 @@ supervise f --raw               | SUPERVISE FORMATS --docker-socket --log-level
 supervise -- c                  | SUPERVISE COMMAND --json --log-level --generate
 supervise --generate -- c       | SUPERVISE COMMAND
 init postgres                   | --json
+init                            | --json --route
 schema                          | --json
 status                          | JOB --stale --failing
 status j                        | JOB --stale --all
@@ -160,7 +161,9 @@ server members                  | READ
 agent                           | DAEMON REGISTRATOR --standalone --name --servers --token --token-file --join-token --join-token-file --network --http-addr --meta --failure-domain --capacity --reserve --volume --allow-path --allow-root --allow-user --default-user --drain-on-shutdown --max-download --watch-unit --names --names-port --ingress-http --ingress-https
 agent --standalone              | DAEMON REGISTRATOR
 registrator                     | --json --dry-run --config --consul
-up                              | --json --dry-run --join --restart
+up                              | --json --dry-run --join --restart --ssh
+up --ssh h                      | --json --dry-run --key-file --ingress --release --yes
+up --ssh h --ingress            | --json --dry-run --key-file --email --release --yes
 up --restart                    | --json
 up --join h                     | --json --dry-run --key-file --join-token --advertise
 down                            | --json --keep-tasks --purge --yes

@@ -60,8 +60,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let message = "only root may remove system services";
         return Err(Error::forbidden(message).hint("run `sudo minijob down`").into());
     }
-    let (server, agent) = up::configs(global)?;
-    let probe = up::Probe::local(&server, &agent);
+    let (server, agent) = up::local::configs(global)?;
+    let probe = up::local::Probe::local(&server, &agent);
     let agent_data = agent.data_dir.value;
     let data_dirs = [server.data_dir.value, agent_data.clone()];
     let purge_dirs = if args.purge { install::data_dirs(&data_dirs) } else { Vec::new() };

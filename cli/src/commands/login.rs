@@ -17,6 +17,7 @@ Examples:
   minijob login                          Paste a token from `token create`
   minijob login --name prod < ann.token
   minijob login --addr 203.0.113.7       Use another address than the token's
+  minijob login --addr ssh://ann@host/10.0.0.1
 
 CI needs no login: set MINIJOB_TOKEN to the token.";
 
@@ -65,8 +66,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         })?;
         let ca = servers.downloaded_ca().ok_or_else(not_a_login)?;
 
-        let addresses: Vec<String> = servers.addresses().iter().map(Address::host_and_port).collect();
-        let (host, _) = addresses[0].rsplit_once(':').unwrap_or_default();
+        let addresses: Vec<String> = servers.addresses().iter().map(Address::with_route).collect();
+        let first = servers.addresses()[0].host_and_port();
+        let (host, _) = first.rsplit_once(':').unwrap_or_default();
         let name = args.name.clone().unwrap_or_else(|| names::suggest_name(&format!("{}-{host}", own.name)));
         contexts::save_login(&name, &addresses, &token, ca)?;
 

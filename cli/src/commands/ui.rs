@@ -47,7 +47,19 @@ pub(super) struct Link {
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let page =
         args.job.as_ref().map(|job| global.qualify(job)).map(|(namespace, name)| links::job(namespace, name));
-    let link = with_servers(global, async |servers| Ok(login_link(&servers, page).await?))?;
+    with_servers(global, async |servers| {
+        let link = login_link(&servers, page).await?;
+        show(&link, args, global)?;
+
+        if servers.tunnel_url().is_some_and(|tunnel| link.url.starts_with(&tunnel)) {
+            Stderr::new(global).notice("the link leads through SSH until you press Ctrl-C");
+            tokio::signal::ctrl_c().await.ok();
+        }
+        Ok(Exit::SUCCESS)
+    })
+}
+
+fn show(link: &Link, args: &Args, global: &Global) -> Result<(), Failure> {
     let (mut out, stderr) = (Out::new(global), Stderr::new(global));
     if out.json {
         out.write_json(&link)?;
@@ -59,13 +71,17 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         stderr.notice("cannot open a browser; open this link within five minutes:");
         out.line(&link.url)?;
     }
-    Ok(Exit::SUCCESS)
+    Ok(())
 }
 
 /// Requests a login link that leads to `page`, or else to the overview.
 pub(super) async fn login_link(servers: &Servers, page: Option<String>) -> Result<Link, Error> {
     let LoginCode { code, public_url, expires_at } = servers.send(&CreateLoginCode {}).await?;
-    let base = if public_url.is_empty() { servers.current_url() } else { public_url };
+    let base = if public_url.is_empty() {
+        servers.tunnel_url().unwrap_or_else(|| servers.current_url())
+    } else {
+        public_url
+    };
     let query = page.map(|page| format!("?next={page}")).unwrap_or_default();
     // Browsers do not send the fragment, so the code appears in no access log.
     Ok(Link { url: format!("{base}{}{query}#{code}", links::LOGIN), expires_at })

@@ -122,7 +122,14 @@ fn decode_context(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Co
         return reader.expected(node, name, "a context", hint);
     }
     let table = Entries::read(reader, node, name, KEYS);
-    let addresses = table.decode(reader, "address", values::servers);
+    let addresses = table.decode(reader, "address", |reader, node, key| {
+        values::servers_with(
+            |text| Address::parse_list_with_ssh(text).map_err(|error| error.message),
+            reader,
+            node,
+            key,
+        )
+    });
     let path: Decode<PathBuf> =
         |reader, node, key| reader.parse(node, key, |text| values::parse_absolute_path(&expand_home(text)));
     let token = table.decode(reader, "token", values::text);
@@ -207,7 +214,7 @@ pub fn save_login(name: &str, servers: &[String], token: &str, ca: &str) -> Resu
     if let Some(existing) = load()?.by_name.get(name) {
         let text = super::file::read_text(&path).map_err(|cause| super::file::read_error(&path, &cause))?;
         let line = |servers: &[String]| with_context("", true, name, servers, (&token_file, &ca_file));
-        let old_servers: Vec<String> = existing.addresses.iter().map(Address::host_and_port).collect();
+        let old_servers: Vec<String> = existing.addresses.iter().map(Address::with_route).collect();
 
         let is_same_login = existing.token == Credential::File(token_file.clone())
             && std::fs::read_to_string(&ca_file).is_ok_and(|old| old == ca);

@@ -150,7 +150,7 @@ pub fn render(entries: &[Entry]) -> String {
 }
 
 /// Formats a string as a YAML scalar that is also valid inside `[ ]` and `{ }`, quoting it if necessary.
-pub(super) fn scalar(text: &str) -> String {
+pub fn scalar(text: &str) -> String {
     let is_safe = |c: char| c.is_ascii_alphanumeric() || "/._-+@".contains(c);
     let inner = |c: char| is_safe(c) || c == ':';
     let plain = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
@@ -176,7 +176,7 @@ pub(super) fn path(path: &Path) -> String {
 }
 
 /// Formats strings as a single-line YAML list.
-pub(super) fn list(texts: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+pub fn list(texts: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     let texts: Vec<String> = texts.into_iter().map(|text| scalar(text.as_ref())).collect();
     format!("[{}]", texts.join(", "))
 }

@@ -7,7 +7,7 @@ pub mod docker_socket;
 pub mod logging;
 pub mod server;
 
-mod entry;
+pub mod entry;
 mod file;
 mod flags;
 pub mod grants;

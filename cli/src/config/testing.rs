@@ -17,13 +17,13 @@ fn parse<F: Args>(text: &str, flags: &[&str]) -> (tempfile::NamedTempFile, F, Gl
 }
 
 /// Reads a server's configuration.
-pub(super) fn server(text: &str, flags: &[&str]) -> Result<server::Config, Error> {
+pub fn server(text: &str, flags: &[&str]) -> Result<server::Config, Error> {
     let (_file, flags, _, origins) = parse(text, flags);
     server::load(&server::Flags { origins, ..flags })
 }
 
 /// Reads an agent's configuration.
-pub(super) fn agent(text: &str, flags: &[&str]) -> Result<agent::Config, Error> {
+pub fn agent(text: &str, flags: &[&str]) -> Result<agent::Config, Error> {
     let (_file, flags, global, origins) = parse(text, flags);
     agent::load(&agent::Flags { origins, ..flags }, &global)
 }

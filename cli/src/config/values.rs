@@ -79,7 +79,15 @@ pub fn parse_absolute_path(text: &str) -> Result<PathBuf, String> {
 
 /// Decodes a non-empty list of server addresses.
 pub(super) fn servers(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Vec<Address>> {
-    let parse = |text: &str| Address::parse_list(text).map_err(|error| error.message);
+    servers_with(|text| Address::parse_list(text).map_err(|error| error.message), reader, node, key)
+}
+
+pub(super) fn servers_with(
+    parse: fn(&str) -> Result<Vec<Address>, String>,
+    reader: &mut Reader<'_>,
+    node: &Node,
+    key: &str,
+) -> Option<Vec<Address>> {
     let mut addresses = Vec::new();
     for item in list_items(reader, node, key)? {
         addresses.extend(reader.parse(item, key, parse)?);

@@ -128,7 +128,8 @@ mod tests {
     fn agent_only_host_starts_only_the_agent() {
         let dir = tempfile::tempdir().expect("a directory");
         let program = systemctl(dir.path());
-        let setup = Setup::Cluster { servers: vec!["10.0.0.1:4650".to_owned()], local: None };
+        let setup =
+            Setup::Cluster { servers: vec!["10.0.0.1:4650".to_owned()], local: None, advertise: None };
         let files = planned_files(Path::new("/usr/bin/minijob"), &setup);
         apply(&dir.path().join("root"), &files, Systemd { program: &program }).expect("works");
         let commands = std::fs::read_to_string(dir.path().join("orders")).expect("ordered");

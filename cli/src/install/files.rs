@@ -146,7 +146,7 @@ mod tests {
         let servers = (1..4).map(|number| format!("10.0.0.{number}:4650")).collect();
         let own =
             super::super::LocalServer { listen: "10.0.0.1:4650".parse().expect("an address"), expect: 3 };
-        let setup = Setup::Cluster { servers, local: Some(own) };
+        let setup = Setup::Cluster { servers, local: Some(own), advertise: None };
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/three-servers/installed");
         for file in planned_files(Path::new("/usr/local/bin/minijob"), &setup) {
             let shown = example.join(file.path.file_name().expect("a file"));

@@ -1,8 +1,9 @@
 //! The role of this machine in the cluster, and the initial configuration files for that role.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use crate::config::SYSTEM_DIR;
+use crate::config::entry::{list, scalar};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Setup {
@@ -14,14 +15,15 @@ pub enum Setup {
         servers: Vec<String>,
         /// The server on this host. `None` means that the host runs only an agent.
         local: Option<LocalServer>,
+        /// The address at which the others reach this host, if it cannot be detected, as behind NAT.
+        advertise: Option<IpAddr>,
     },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalServer {
-    /// The listen address, which is also the advertised address.
     pub listen: SocketAddr,
-    /// Number of servers that form the cluster. With 1, the server joins an existing cluster.
+    /// Number of servers that form the cluster. With 0, the server joins an existing cluster.
     pub expect: u32,
 }
 
@@ -71,16 +73,38 @@ impl Setup {
         format!("{directory}/{}", pki::files::JOIN_TOKEN)
     }
 
+    /// Returns the address that this host's server advertises, if it does not listen on it.
+    #[must_use]
+    pub fn server_behind_nat(&self) -> Option<SocketAddr> {
+        let Self::Cluster { local: Some(own), advertise: Some(public), .. } = self else { return None };
+        Some(SocketAddr::new(*public, own.listen.port()))
+    }
+
+    /// Returns the addresses at which this host reaches the servers, with its own server first.
+    #[must_use]
+    pub fn servers_from_here(&self) -> Vec<String> {
+        let Self::Cluster { servers, local, .. } = self else { return vec!["127.0.0.1:4650".to_owned()] };
+        let Some(LocalServer { listen, .. }) = local else { return servers.clone() };
+
+        // Many NATs do not lead from a host back to itself.
+        let (listed, own) = match self.server_behind_nat() {
+            Some(public) => (public.to_string(), format!("127.0.0.1:{}", listen.port())),
+            None => (listen.to_string(), listen.to_string()),
+        };
+        [own].into_iter().chain(servers.iter().filter(|server| **server != listed).cloned()).collect()
+    }
+
     /// Returns the contents of server.yml, or `None` if this host runs no server.
     #[must_use]
     pub fn server_yml(&self) -> Option<String> {
         let settings = match self {
             Self::SingleNode => "listen: 127.0.0.1:4650\n".to_owned(),
-            Self::Cluster { servers, local: settings } => {
+            Self::Cluster { servers, local: settings, .. } => {
                 let LocalServer { listen, expect } = (*settings)?;
                 let expect = if expect > 0 { format!("bootstrap_expect: {expect}\n") } else { String::new() };
-                let (join, key) = (servers.join(", "), Self::key_file());
-                format!("listen: {listen}\njoin: [{join}]\n{expect}key_file: {key}\n")
+                let (listen, join, key) = (scalar(&listen.to_string()), list(servers), Self::key_file());
+                let advertise = advertise_line(self.server_behind_nat());
+                format!("listen: {listen}\n{advertise}join: {join}\n{expect}key_file: {key}\n")
             }
         };
         Some(format!("{SERVER_HEAD}{settings}{SERVER_TAIL}"))
@@ -88,18 +112,17 @@ impl Setup {
 
     #[must_use]
     pub fn agent_yml(&self) -> String {
-        let servers = match self {
-            Self::SingleNode => "servers: [127.0.0.1:4650]\n".to_owned(),
-            Self::Cluster { servers, local } => {
-                // List the local server first.
-                let own = local.map(|own| own.listen.to_string());
-                let others = servers.iter().filter(|server| own.as_ref() != Some(*server));
-                let all: Vec<&str> = own.iter().chain(others).map(String::as_str).collect();
-                format!("servers: [{}]\njoin_token_file: {}\n", all.join(", "), self.join_token_file())
-            }
-        };
-        format!("{AGENT_HEAD}{servers}{AGENT_TAIL}")
+        let mut settings = format!("servers: {}\n", list(self.servers_from_here()));
+        if let Self::Cluster { advertise, .. } = self {
+            settings +=
+                &format!("{}join_token_file: {}\n", advertise_line(*advertise), self.join_token_file());
+        }
+        format!("{AGENT_HEAD}{settings}{AGENT_TAIL}")
     }
+}
+
+fn advertise_line(address: Option<impl ToString>) -> String {
+    address.map(|address| format!("advertise: {}\n", scalar(&address.to_string()))).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -109,7 +132,7 @@ mod tests {
     fn all() -> Vec<Setup> {
         let servers: Vec<String> = (1..4).map(|number| format!("10.0.0.{number}:4650")).collect();
         let own = |expect| LocalServer { listen: "10.0.0.2:4650".parse().expect("an address"), expect };
-        let cluster = |local| Setup::Cluster { servers: servers.clone(), local };
+        let cluster = |local| Setup::Cluster { servers: servers.clone(), local, advertise: None };
         vec![Setup::SingleNode, cluster(Some(own(3))), cluster(Some(own(0))), cluster(None)]
     }
 

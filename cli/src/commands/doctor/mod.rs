@@ -48,14 +48,14 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     let is_installed = |file: &str| Path::new(SYSTEM_DIR).join(file).exists();
     let checks_host = args.local || (is_root && is_installed("agent.yml"));
-    let agent = if checks_host { Some(up::configs(global)?.1) } else { None };
+    let agent = if checks_host { Some(up::local::configs(global)?.1) } else { None };
     let has_api_access =
         is_installed("server.yml") || global.addr().is_some() || global.resolved_context.is_some();
 
     let mut report = Report::default();
     runtime::single_threaded(async {
         if let Some(agent) = &agent {
-            report.add(HOST_TOPICS, up::check_host(agent).await);
+            report.add(HOST_TOPICS, up::local::check_host(agent).await);
         }
         match &agent {
             _ if args.local => report.skip_reason = "run without --local to check the cluster",
@@ -84,7 +84,7 @@ fn no_server(error: Error, is_cluster_known: bool) -> Diagnosis {
 /// A host that runs only an agent has no API token, and can ask the servers only about its own node.
 async fn check_worker(agent: &agent::Config, report: &mut Report) {
     report.skip_reason = "this host has no API token; run the command on a server to check the cluster";
-    let message = match up::Probe::remote(agent).is_node_up().await {
+    let message = match up::local::Probe::remote(agent).is_node_up().await {
         Ok(true) => return report.add([Topic::Nodes], []),
         Ok(false) => format!("the servers list node {} as lost", agent.name.value),
         Err(error) => error.message,

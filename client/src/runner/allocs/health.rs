@@ -240,7 +240,15 @@ pub(super) fn address(shared: &Shared, spec: &Spec, id: &AttemptId, port: &str) 
     let bind_address = spec.group.ports.get(port)?.address;
     let host =
         bind_address.map_or_else(|| shared.tasks.settings.borrow().node.address.clone(), |ip| ip.to_string());
-    Some((host.trim_matches(['[', ']']).to_owned(), number))
+    let host = host.trim_matches(['[', ']']);
+
+    // Many NATs do not lead from a node back to itself.
+    let is_foreign = |error: std::io::Error| error.kind() == std::io::ErrorKind::AddrNotAvailable;
+    let is_behind_nat = bind_address.is_none()
+        && host
+            .parse()
+            .is_ok_and(|ip: std::net::Ipv4Addr| std::net::UdpSocket::bind((ip, 0)).is_err_and(is_foreign));
+    Some((if is_behind_nat { "127.0.0.1" } else { host }.to_owned(), number))
 }
 
 /// Adds the ports on which the task does listen to the message of a check that could not connect.

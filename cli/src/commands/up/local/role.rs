@@ -1,7 +1,7 @@
 //! Determines a host's role in a cluster: server and agent, or agent only.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 
 use nix::ifaddrs::getifaddrs;
 use proto::error::Error;
@@ -14,7 +14,7 @@ use crate::install::{LocalServer, Setup};
 /// an ambiguity.
 ///
 /// # Errors
-/// `Kind::Invalid` if the advertised address is not local, or if several server addresses are.
+/// `Kind::Invalid` if the advertised address is neither local nor listed, or if several server addresses are local.
 pub fn detect(join: &[Address], advertise: Option<SocketAddr>) -> Result<Setup, Error> {
     let unknown = |cause| Error::internal(format!("cannot list this host's addresses: {cause}"));
     let local = getifaddrs().map_err(unknown)?.filter_map(|interface| {
@@ -41,12 +41,15 @@ fn decide(
     let is_local = |address: &SocketAddr| local.contains(&address.ip());
     let local_servers: Vec<SocketAddr> =
         found.iter().filter_map(|found| found.iter().copied().find(is_local)).collect();
-    let listen = match (advertise, &local_servers[..]) {
-        (Some(own), _) if is_local(&own) => Some(own),
+    let is_listed = |address: &SocketAddr| found.iter().any(|found| found.contains(address));
+    let own = match (advertise, &local_servers[..]) {
+        (Some(own), _) if is_local(&own) || is_listed(&own) => Some(own),
         (Some(own), _) => {
             let message = format!("{own} is not an address of this host");
-            return Err(Error::invalid(message)
-                .hint(format!("this host's addresses are {}", format_addresses(local))));
+            return Err(Error::invalid(message).hint(format!(
+                "this host's addresses are {}; behind NAT, also list the address in --join",
+                format_addresses(local)
+            )));
         }
         (None, []) => None,
         (None, [own]) => Some(*own),
@@ -58,12 +61,21 @@ fn decide(
         }
     };
     let expect = u32::try_from(join.len()).unwrap_or(u32::MAX);
-    let own = listen.map(|listen| {
-        let is_initial = found.iter().any(|found| found.contains(&listen));
+    let server = own.map(|own| {
+        // Behind NAT, the packets arrive at an address that DHCP may change.
+        let any = if own.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let listen = if is_local(&own) { own } else { SocketAddr::new(any, own.port()) };
+
         // An additional server joins the existing cluster instead of bootstrapping one.
-        LocalServer { listen, expect: if is_initial { expect } else { 0 } }
+        LocalServer { listen, expect: if is_listed(&own) { expect } else { 0 } }
     });
-    Ok(Setup::Cluster { servers: join.iter().map(Address::host_and_port).collect(), local: own })
+
+    let advertise = own.filter(|own| !is_local(own)).map(|own| own.ip());
+    Ok(Setup::Cluster {
+        servers: join.iter().map(Address::host_and_port).collect(),
+        local: server,
+        advertise,
+    })
 }
 
 fn format_addresses(local: &BTreeSet<IpAddr>) -> String {
@@ -114,6 +126,22 @@ mod tests {
         let error =
             role_for(THREE_SERVERS, Some("10.0.0.9:4650"), &["127.0.0.1", "10.0.0.4"]).expect_err("not ours");
         assert!(error.message.contains("10.0.0.9") && error.hint.contains("10.0.0.4"), "{error:?}");
+    }
+
+    #[test]
+    fn configuration_is_readable_with_ipv6_and_behind_nat() {
+        for (join, own, local, listen, first_server) in [
+            ("[fd00::1],fd00::2", "[fd00::2]:4650", "fd00::2", "[fd00::2]:4650", "[fd00::2]:4650"),
+            (THREE_SERVERS, "10.0.0.2:4650", "192.168.0.5", "0.0.0.0:4650", "127.0.0.1:4650"),
+        ] {
+            let setup = role_for(join, Some(own), &[local]).unwrap();
+            let server = crate::config::testing::server(&setup.server_yml().unwrap(), &[]).unwrap();
+            let agent = crate::config::testing::agent(&setup.agent_yml(), &[]).unwrap();
+
+            assert_eq!(server.listen.value.to_string(), listen);
+            assert_eq!(server.advertise.value.as_deref().unwrap_or(listen), own);
+            assert_eq!(agent.servers.value[0].host_and_port(), first_server);
+        }
     }
 
     #[test]
