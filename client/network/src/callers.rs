@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -33,6 +33,8 @@ const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
 const CTA_IP_V4_SRC: u16 = 1;
 const CTA_IP_V4_DST: u16 = 2;
+const CTA_IP_V6_SRC: u16 = 3;
+const CTA_IP_V6_DST: u16 = 4;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
@@ -61,7 +63,7 @@ pub(crate) enum Origin {
 pub(crate) struct Flow {
     pub(crate) origin: Origin,
     /// The address that the caller used.
-    pub(crate) destination: SocketAddrV4,
+    pub(crate) destination: SocketAddr,
 }
 
 /// Returns the allocation that opened an accepted connection. Waits up to 3 seconds for a task that has just started.
@@ -72,14 +74,11 @@ pub async fn identify(tables: &Tables, stream: &TcpStream) -> Option<AllocId> {
 
 impl Flow {
     pub(crate) fn of_stream(stream: &TcpStream) -> Option<Self> {
-        match (stream.peer_addr().ok()?, stream.local_addr().ok()?) {
-            (SocketAddr::V4(peer), SocketAddr::V4(local)) => Self::find(Protocol::Tcp, peer, local),
-            _ => None,
-        }
+        Self::find(Protocol::Tcp, stream.peer_addr().ok()?, stream.local_addr().ok()?)
     }
 
     /// Looks up a flow by the addresses that this process sees. Returns `None` if it was not redirected.
-    pub(crate) fn find(protocol: Protocol, peer: SocketAddrV4, local: SocketAddrV4) -> Option<Self> {
+    pub(crate) fn find(protocol: Protocol, peer: SocketAddr, local: SocketAddr) -> Option<Self> {
         let mut buffer = [0; ENTRY_BYTES];
         let response = get_entry(protocol, peer, local, &mut buffer)
             .inspect_err(|error| tracing::debug!(%peer, %error, "cannot find a tracked connection"))
@@ -89,8 +88,11 @@ impl Flow {
         let word = |path: &[u16]| Some(u32::from_be_bytes(*netlink::find(entry, path)?.first_chunk()?));
         let address = |kind| word(&[CTA_TUPLE_ORIG, CTA_TUPLE_IP, kind]).map(Ipv4Addr::from);
         let port = netlink::find(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_DST_PORT])?;
-        let destination =
-            SocketAddrV4::new(address(CTA_IP_V4_DST)?, u16::from_be_bytes(*port.first_chunk()?));
+        let host = match netlink::find(entry, &[CTA_TUPLE_ORIG, CTA_TUPLE_IP, CTA_IP_V6_DST]) {
+            Some(octets) => IpAddr::from(*octets.first_chunk::<16>()?),
+            None => address(CTA_IP_V4_DST)?.into(),
+        };
+        let destination = SocketAddr::new(host, u16::from_be_bytes(*port.first_chunk()?));
         // The kernel redirects local packets to loopback, and the others to the address of their interface.
         let origin = if local.ip().is_loopback() {
             Origin::Host(word(&[CTA_MARK])?)
@@ -106,19 +108,24 @@ impl Flow {
 /// Requests the entry of a connection. The kernel may have changed the peer's port, so only the reply tuple is known.
 fn get_entry(
     protocol: Protocol,
-    peer: SocketAddrV4,
-    local: SocketAddrV4,
+    peer: SocketAddr,
+    local: SocketAddr,
     buffer: &mut [u8],
 ) -> io::Result<&[u8]> {
+    let address = |address: SocketAddr, v4, v6| match address.ip() {
+        IpAddr::V4(ip) => attribute(v4, &ip.octets()),
+        IpAddr::V6(ip) => attribute(v6, &ip.octets()),
+    };
     let addresses =
-        [attribute(CTA_IP_V4_SRC, &local.ip().octets()), attribute(CTA_IP_V4_DST, &peer.ip().octets())];
+        [address(local, CTA_IP_V4_SRC, CTA_IP_V6_SRC), address(peer, CTA_IP_V4_DST, CTA_IP_V6_DST)];
+    let family = if local.is_ipv4() { nix::libc::AF_INET } else { nix::libc::AF_INET6 };
     let ports = [
         attribute(CTA_PROTO_NUM, &[protocol as u8]),
         attribute(CTA_PROTO_SRC_PORT, &local.port().to_be_bytes()),
         attribute(CTA_PROTO_DST_PORT, &peer.port().to_be_bytes()),
     ];
     let tuple = nested(CTA_TUPLE_REPLY, &[nested(CTA_TUPLE_IP, &addresses), nested(CTA_TUPLE_PROTO, &ports)]);
-    let request = netlink::netfilter_message(IPCTNL_MSG_CT_GET, 0, 0, &[tuple]);
+    let request = netlink::netfilter_message_for(family as u8, IPCTNL_MSG_CT_GET, 0, 0, &[tuple]);
 
     // Each thread keeps its socket, so that it needs no lock and gets only its own responses.
     let socket = match CONNTRACK.take() {

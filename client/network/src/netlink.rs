@@ -47,8 +47,18 @@ pub(crate) fn receive(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<&[u8]>
 
 /// Encodes a netfilter request for IPv4.
 pub(crate) fn netfilter_message(kind: u16, flags: u16, resource: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
+    netfilter_message_for(NFPROTO_IPV4, kind, flags, resource, attributes)
+}
+
+pub(crate) fn netfilter_message_for(
+    family: u8,
+    kind: u16,
+    flags: u16,
+    resource: u16,
+    attributes: &[Vec<u8>],
+) -> Vec<u8> {
     // `nfgenmsg` has the family, version 0 and a resource ID.
-    let body = [&[NFPROTO_IPV4, 0], &resource.to_be_bytes(), attributes.concat().as_slice()].concat();
+    let body = [&[family, 0], &resource.to_be_bytes(), attributes.concat().as_slice()].concat();
     message(kind, flags, &body)
 }
 

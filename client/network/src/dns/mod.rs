@@ -6,7 +6,7 @@ mod upstream;
 
 use std::convert::Infallible;
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,9 @@ use crate::tables::Tables;
 
 /// The port is fixed, so that only one agent in a network namespace can bind it and manage the firewall rules.
 pub const PORT: u16 = 4653;
+
+/// The destination of a process's queries to an IPv6 name server. Containers always use IPv4.
+const IPV6_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V6(Ipv6Addr::LOCALHOST), PORT);
 
 const MAX_DATAGRAM_BYTES: usize = 4096;
 /// How long a TCP client may take to send a request, or to read a response.
@@ -75,9 +78,68 @@ pub async fn serve(tables: Arc<Tables>, Sockets { udp, tcp }: Sockets) -> io::Re
             resolver.refresh();
         }
     };
-    let (never, ..): (Infallible, _, _) =
-        tokio::join!(refresh, serve_udp(&resolver, &udp), serve_tcp(&resolver, &tcp));
+    let (never, ..): (Infallible, _, _, _) =
+        tokio::join!(refresh, serve_udp(&resolver, &udp), serve_tcp(&resolver, &tcp), serve_ipv6(&resolver));
     match never {}
+}
+
+async fn serve_ipv6(resolver: &Arc<Resolver>) {
+    match bind_ipv6() {
+        Ok((udp, tcp)) => tokio::join!(serve_ipv6_udp(resolver, Arc::new(udp)), serve_tcp(resolver, &tcp)).0,
+        Err(error) => tracing::info!(%error, "cannot answer DNS requests over IPv6"),
+    }
+}
+
+/// A host may lack IPv6, so these sockets are not handed over. A successor shares their port instead.
+fn bind_ipv6() -> io::Result<(UdpSocket, TcpListener)> {
+    use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
+
+    let bind = |kind| {
+        let socket =
+            net::socket_with(AddressFamily::INET6, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+        net::sockopt::set_socket_reuseport(&socket, true)?;
+        net::bind(&socket, &IPV6_ADDRESS).map(|()| socket)
+    };
+    let tcp = bind(SocketType::STREAM)?;
+    net::listen(&tcp, nix::libc::SOMAXCONN)?;
+    Ok((UdpSocket::from_std(bind(SocketType::DGRAM)?.into())?, TcpListener::from_std(tcp.into())?))
+}
+
+async fn serve_ipv6_udp(resolver: &Arc<Resolver>, socket: Arc<UdpSocket>) {
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
+    loop {
+        let Ok((length, peer)) = socket.recv_from(&mut buffer).await else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+
+        // The socket must close with this loop, or it would keep getting a share of its successor's requests.
+        let socket = Arc::downgrade(&socket);
+        answer(resolver, peer, IPV6_ADDRESS, &buffer[..length], move |response| {
+            socket.upgrade().ok_or(io::ErrorKind::NotConnected)?.try_send_to(response, peer)
+        });
+    }
+}
+
+/// Responds to a datagram in the background, if it was redirected and its sender is within its limits.
+fn answer(
+    resolver: &Arc<Resolver>,
+    peer: SocketAddr,
+    local: SocketAddr,
+    request: &[u8],
+    send: impl FnOnce(&[u8]) -> io::Result<usize> + Send + 'static,
+) {
+    let Some(flow) = Flow::find(Protocol::Udp, peer, local) else { return };
+    let Some(permit) = resolver.admit(flow) else { return };
+
+    let (resolver, request) = (resolver.clone(), request.to_vec());
+    tokio::spawn(async move {
+        let _permit = permit;
+        let Some(response) = resolver.respond(Protocol::Udp, flow, &request).await else { return };
+        if let Err(error) = send(&response) {
+            tracing::debug!(%peer, %error, "cannot send a DNS response");
+        }
+    });
 }
 
 async fn serve_udp(resolver: &Arc<Resolver>, socket: &Arc<UdpSocket>) {
@@ -89,24 +151,14 @@ async fn serve_udp(resolver: &Arc<Resolver>, socket: &Arc<UdpSocket>) {
             continue;
         };
 
-        let local = SocketAddrV4::new(u32::from_be(info.ipi_addr.s_addr).into(), PORT);
-        let Some(flow) = Flow::find(Protocol::Udp, peer.into(), local) else { continue };
-        let Some(permit) = resolver.admit(flow) else { continue };
-
-        let resolver = resolver.clone();
+        let local = (Ipv4Addr::from(u32::from_be(info.ipi_addr.s_addr)), PORT).into();
         let socket = socket.clone();
-        let request = buffer[..length].to_vec();
-        tokio::spawn(async move {
-            let _permit = permit;
-            let Some(response) = resolver.respond(Protocol::Udp, flow, &request).await else { return };
-
+        answer(resolver, (peer.ip(), peer.port()).into(), local, &buffer[..length], move |response| {
             // The kernel reverses the redirect only if the response comes from the address that received the request.
             let info = in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: info.ipi_addr, ..info };
-            let data = [IoSlice::new(&response)];
+            let data = [IoSlice::new(response)];
             let source = [ControlMessage::Ipv4PacketInfo(&info)];
-            if let Err(error) = sendmsg(socket.as_raw_fd(), &data, &source, MsgFlags::empty(), Some(&peer)) {
-                tracing::debug!(%peer, %error, "cannot send a DNS response");
-            }
+            Ok(sendmsg(socket.as_raw_fd(), &data, &source, MsgFlags::empty(), Some(&peer))?)
         });
     }
 }

@@ -142,7 +142,7 @@ impl Resolver {
         let as_written = resolve(&catalog, group, &labels, None);
         // A caller of `BARE_FIRST_NAME_SERVER` tries the bare name first, so no search domain needs to be
         // removed. That does not hold if the host sets `ndots`, which Docker copies into containers.
-        let appends_first = *flow.destination.ip() != BARE_FIRST_NAME_SERVER || host.sets_ndots;
+        let appends_first = flow.destination.ip() != BARE_FIRST_NAME_SERVER || host.sets_ndots;
         if as_written != Resolution::Foreign || !appends_first {
             return as_written;
         }
@@ -166,7 +166,7 @@ impl Resolver {
         // itself. The process may also be one of the host's name servers, which must not get its own query
         // back.
         if let Origin::Host(_) = flow.origin {
-            return vec![flow.destination.into()];
+            return vec![flow.destination];
         }
 
         let configured = self
@@ -209,8 +209,10 @@ mod tests {
     use crate::dns::message::tests::query;
 
     const CONTAINER: Ipv4Addr = Ipv4Addr::new(172, 17, 0, 2);
-    const FLOW: Flow =
-        Flow { origin: Origin::Container(CONTAINER), destination: SocketAddrV4::new(NAME_SERVER, DNS_PORT) };
+    const FLOW: Flow = Flow {
+        origin: Origin::Container(CONTAINER),
+        destination: SocketAddr::V4(SocketAddrV4::new(NAME_SERVER, DNS_PORT)),
+    };
 
     fn group() -> GroupKey {
         GroupKey { job: JobKey::new("prod", "db"), group: "db".into() }

@@ -45,6 +45,16 @@ impl Host {
         let name_servers = ResolvConf::of_host().servers.iter().map(SocketAddr::ip).collect();
         Ok(Self { parents, name_servers, fallback_server: fallback_server() })
     }
+
+    /// Returns the name servers whose queries are redirected: those with IPv4, or else those with a routable IPv6 address.
+    pub(super) fn redirected_servers(&self) -> BTreeSet<IpAddr> {
+        let has_ipv4 = self.name_servers.iter().any(IpAddr::is_ipv4);
+        let is_redirected = |server: &IpAddr| match server {
+            IpAddr::V4(_) => true,
+            IpAddr::V6(server) => !has_ipv4 && !server.is_unicast_link_local(),
+        };
+        self.name_servers.iter().copied().filter(is_redirected).collect()
+    }
 }
 
 /// Chooses the name server as Docker does for its default bridge.

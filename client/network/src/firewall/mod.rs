@@ -11,7 +11,7 @@ mod udp;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -247,8 +247,7 @@ async fn apply(
 }
 
 fn report_name_servers(tables: &Tables, host: &Host) {
-    let message = "processes cannot resolve service names, because /etc/resolv.conf lists only IPv6 name servers; \
-                   add an IPv4 name server, or use systemd-resolved";
-    let has_ipv4 = host.name_servers.iter().any(IpAddr::is_ipv4);
-    tables.set_problem("name servers", (!has_ipv4).then(|| message.to_owned()));
+    let message = "processes cannot resolve service names, because /etc/resolv.conf lists only link-local name servers; \
+                   add another name server, or use systemd-resolved";
+    tables.set_problem("name servers", host.redirected_servers().is_empty().then(|| message.to_owned()));
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use client_core::names::resolve::{BARE_FIRST_NAME_SERVER, NAME_SERVER};
 use ipnet::Ipv4Net;
@@ -42,7 +42,8 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
     let Ports { proxy, dns } = ports;
     let task = format!("{LEASED} {} {}", hash_expression(PARENT_LEVEL), set(&host.parents));
     let container = from_container(&routing.uplinks);
-    let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = host.name_servers.iter().partition(|server| server.is_ipv4());
+    let redirected = host.redirected_servers();
+    let skipped = &host.name_servers - &redirected;
 
     let mut rules = Vec::new();
     let mut add = |chain: &str, rule: String| rules.push(format!("add rule inet {TABLE} {chain} {rule}\n"));
@@ -54,16 +55,18 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
     add("prerouting_nat", format!("{DNS} {to_name_server} dnat ip to {}", host.fallback_server));
 
     // Queries of processes.
-    if !v4.is_empty() {
-        add("output_zone", format!("ip daddr {} udp dport 53 {task} ct original zone set {ZONE}", set(&v4)));
-        add("output_nat", format!("ip daddr {} {DNS} {task} redirect to :{dns}", set(&v4)));
+    if let Some(first) = redirected.first() {
+        let to_server = format!("{} daddr {}", if first.is_ipv4() { "ip" } else { "ip6" }, set(&redirected));
+        add("output_zone", format!("{to_server} udp dport 53 {task} ct original zone set {ZONE}"));
+        add("output_nat", format!("{to_server} {DNS} {task} redirect to :{dns}"));
     }
 
     // While the process restarts, its port is closed. A resolver gives up after an ICMP error, but retries after a timeout.
     add("output_filter", format!("icmp type destination-unreachable ct original zone {ZONE} drop"));
-    if !v4.is_empty() && !v6.is_empty() {
-        // The resolver continues with an IPv4 server.
-        add("output_filter", format!("ip6 daddr {} {DNS} {task} goto refuse", set(&v6)));
+    add("output_filter", format!("icmpv6 type destination-unreachable ct original zone {ZONE} drop"));
+    if !redirected.is_empty() && !skipped.is_empty() {
+        // The resolver continues with a redirected server.
+        add("output_filter", format!("ip6 daddr {} {DNS} {task} goto refuse", set(&skipped)));
     }
 
     // Connections to virtual addresses. Those that are not redirected are refused.
@@ -98,6 +101,7 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
             chain output_filter {{
                 type filter hook output priority -10;
                 ip daddr 127.0.0.1 th dport {{ {proxy}, {dns} }} ct status dnat ct mark set {mark}
+                ip6 daddr ::1 th dport {dns} ct status dnat ct mark set {mark}
             }}
         }}\n{rules}{lease}{live}",
         replace = delete_table(),
