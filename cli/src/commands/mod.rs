@@ -171,7 +171,7 @@ pub enum Command {
     Dev(dev::Args),
     /// Submit jobs and wait until they are healthy or fail
     Run(run::Args),
-    /// Write the job files of a recipe, such as a replicated database
+    /// Write job files for a Dockerfile, or for a database
     Init(init::Args),
     /// Validate job files without a server
     Validate(validate::Args),

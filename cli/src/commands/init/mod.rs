@@ -1,4 +1,6 @@
-//! `minijob init`: writes the files of a recipe from `examples/recipes`.
+//! `minijob init`: writes a job file for a Dockerfile, or the files of a recipe from `examples/recipes`.
+
+mod application;
 
 use std::fs;
 use std::io::ErrorKind;
@@ -13,7 +15,8 @@ use crate::output::Out;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob init postgres-ha  Write the directory postgres-ha
+  minijob init --route shop.example.com  Write shop.yml for the Dockerfile here
+  minijob init postgres-ha               Write the directory postgres-ha
 
 The files are ordinary job files for you to edit and keep in version control.
 The command prints the next steps, and never overwrites a file.
@@ -32,7 +35,7 @@ struct Recipe {
 /// Embeds files from the directory of a recipe.
 macro_rules! files {
     ($recipe:literal: $($name:literal),+) => {
-        &[$(($name, include_str!(concat!("../../../examples/recipes/", $recipe, "/", $name)))),+]
+        &[$(($name, include_str!(concat!("../../../../examples/recipes/", $recipe, "/", $name)))),+]
     };
 }
 
@@ -87,9 +90,12 @@ const RECIPES: &[Recipe] = &[
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Recipe to write
+    /// Recipe to write [default: a job for the Dockerfile in this directory]
     #[arg(value_parser = recipe_names())]
-    recipe: String,
+    recipe: Option<String>,
+    /// Domain name under which the job is served
+    #[arg(long, value_name = "HOST", conflicts_with = "recipe")]
+    route: Option<String>,
 }
 
 fn recipe_names() -> PossibleValuesParser {
@@ -99,16 +105,21 @@ fn recipe_names() -> PossibleValuesParser {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let recipe = RECIPES.iter().find(|recipe| recipe.name == args.recipe);
-    let recipe = recipe.ok_or_else(|| Error::invalid(format!("unknown recipe `{}`", args.recipe)))?;
-    let paths = write(recipe, Path::new(recipe.name))?;
+    let (paths, next_steps) = match RECIPES.iter().find(|recipe| Some(recipe.name) == args.recipe.as_deref())
+    {
+        Some(recipe) => (
+            write(recipe, Path::new(recipe.name))?,
+            recipe.next_steps.iter().map(ToString::to_string).collect(),
+        ),
+        None => application::write(args.route.as_deref())?,
+    };
 
-    let document = serde_json::json!({ "files": paths, "next_steps": recipe.next_steps });
+    let document = serde_json::json!({ "files": paths, "next_steps": next_steps });
     Out::new(global).print(&document, |out| {
         for path in &paths {
             out.line(&format!("wrote {}", path.display()))?;
         }
-        out.verbatim(&format!("\nNext steps:\n  {}", recipe.next_steps.join("\n  ")))
+        out.verbatim(&format!("\nNext steps:\n  {}", next_steps.join("\n  ")))
     })
 }
 
