@@ -14,6 +14,8 @@ use super::{Call, TaskQuery, logs};
 use crate::sessions::{ExecChannels, Hub, ImageSender};
 
 const QUEUED_MESSAGES: usize = 4;
+/// A client that receives nothing sends a ping. On a slow uplink, that ping would time out behind the image.
+const HEARTBEAT_INTERVAL: std::time::Duration = std::time::Duration::from_millis(300);
 /// The nodes that are tried for the second copy. The leader tries the others in the background.
 const SECOND_NODES: usize = 3;
 
@@ -52,6 +54,7 @@ pub async fn upload_image(
 
     let (input, parts) = mpsc::channel(QUEUED_MESSAGES);
     let (client, output) = mpsc::channel(QUEUED_MESSAGES);
+    tokio::spawn(send_heartbeats(client.downgrade()));
     tokio::spawn(async move {
         let parts = ReceiverStream::new(parts).map(data_of);
         let sender = ImageSender { parts, ask: |bytes| send(&client, exec_output::Kind::Stdout(bytes)) };
@@ -75,6 +78,12 @@ pub async fn upload_image(
         send(&client, exec_output::Kind::End(v1::ExecEnd { kind: Some(end) })).await;
     });
     Ok(ExecChannels { input, output })
+}
+
+async fn send_heartbeats(client: mpsc::WeakSender<v1::ExecOutput>) {
+    while client.upgrade().map(|client| client.try_send(v1::ExecOutput::default())).is_some() {
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+    }
 }
 
 async fn add_second_copy(
