@@ -4,6 +4,14 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+/// Returns the error of the CLI for macOS for something that works only on a node.
+#[must_use]
+pub fn needs_daemons(subject: &str) -> proto::error::Error {
+    proto::error::Error::invalid(format!(
+        "{subject} works only on a Linux host, and this binary is only the CLI"
+    ))
+}
+
 /// Returns the host name, which is the default name of both daemons.
 #[must_use]
 pub fn host_name() -> String {

@@ -1,6 +1,11 @@
 //! The code of the `minijob` binary: the CLI, and the daemons `server`, `agent` and `dev`.
 //!
 //! It is a library so that `tests/promises` can decide exit codes with the same code as the CLI.
+//!
+//! Without the feature `daemons`, it is only the CLI, which also builds for macOS.
+
+// The full build checks these lints, so helpers that only the daemons use need no `cfg` of their own.
+#![cfg_attr(not(feature = "daemons"), allow(dead_code, unused_imports, unused_mut, unused_variables))]
 
 mod address;
 mod api_client;
@@ -8,6 +13,7 @@ mod args;
 mod commands;
 mod completion;
 mod config;
+#[cfg(feature = "daemons")]
 mod daemon;
 mod exit;
 mod files;
@@ -17,6 +23,7 @@ mod global;
 mod habits;
 mod help;
 mod host;
+#[cfg(feature = "daemons")]
 mod install;
 mod output;
 mod runtime;
@@ -33,9 +40,11 @@ pub use follow::{FollowState, Follower, Goal, Outcome};
 /// no runtime.
 #[must_use]
 pub fn main() -> ExitCode {
+    #[cfg(feature = "daemons")]
     if let Some(code) = client::artifacts::serve_if_requested() {
         return code;
     }
+    #[cfg(feature = "daemons")]
     if let Some(code) = daemon::network_process::run_if_requested() {
         return code;
     }

@@ -25,7 +25,11 @@ pub fn now() -> Timestamp {
 /// Returns the time since boot, suspend included.
 #[must_use]
 pub fn boottime() -> BootTime {
+    #[cfg(target_os = "linux")]
     let at = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    // On macOS, this clock includes sleep.
+    #[cfg(not(target_os = "linux"))]
+    let at = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     BootTime(at.tv_sec as u64 * 1000 + at.tv_nsec as u64 / 1_000_000)
 }
 

@@ -4,20 +4,13 @@ use futures::future::join_all;
 use proto::ids::ServerId;
 use proto::time::{Timestamp, now};
 use proto::view::{ServerList, ServerView, Version};
-use proto::wire::WIRE_VERSION;
 use server_core::membership::bootstrap::PeerInfo;
-use server_core::state::MAX_CLUSTER_VERSION;
 
 use crate::cluster::Cluster;
 use crate::membership::Membership;
-use crate::raft::{DISK_VERSION, MemberStatus};
+use crate::raft::MemberStatus;
 
-/// Returns the program version and the newest wire, state and disk format versions that it supports.
-#[must_use]
-pub fn version() -> Version {
-    let version = env!("CARGO_PKG_VERSION").to_owned();
-    Version { version, wire: WIRE_VERSION, state: MAX_CLUSTER_VERSION, disk: DISK_VERSION }
-}
+pub use server_core::state::own_version as version;
 
 /// Probes every server and returns their status, sorted by name. `name` and `address` are those of this server.
 pub async fn servers(

@@ -7,6 +7,7 @@
 //! containers as [`take_over`] plans.
 
 pub mod compose;
+#[cfg(feature = "docker")]
 pub mod docker;
 mod duration;
 mod format;

@@ -42,6 +42,7 @@ pub fn write(addr: &str, token: &str) -> io::Result<DiscoveryFile> {
 /// Returns the cleanup for the executor to perform if this process is killed: remove the discovery file if it
 /// still contains this PID.
 #[must_use]
+#[cfg(feature = "daemons")]
 pub fn removal() -> executor::Removal {
     executor::Removal { path: path(), if_contains: Some(format!("\"pid\":{},", std::process::id())) }
 }

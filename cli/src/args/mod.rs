@@ -59,13 +59,17 @@ fn parse_from(argv: &[OsString]) -> Result<Cli, clap::Error> {
     let sources = origins(&cli, &matches);
     prefer_context_flag(&mut args.global, &sources);
     match &mut args.command {
+        #[cfg(feature = "daemons")]
         Command::Server(server) => server.flags.origins = sources,
+        #[cfg(feature = "daemons")]
         Command::Agent(agent) => agent.flags.origins = sources,
         Command::Run(run) => run.reading.flags = flags,
         Command::Plan(plan) => plan.reading.flags = flags,
         Command::Validate(validate) => validate.reading.flags = flags,
         Command::Convert(convert) => convert.reading.flags = flags,
+        #[cfg(feature = "daemons")]
         Command::Dev(dev) => dev.reading.flags = flags,
+        #[cfg(feature = "daemons")]
         Command::Supervise(supervise) => supervise.reading.flags = flags,
         _ => {}
     }

@@ -1,8 +1,9 @@
 //! The commands. Each has a module with its arguments (`Args`) and its entry point (`main`).
 //!
 //! To add one, write its module, then declare it, add a variant to [`Command`], its name to
-//! [`HELP_GROUPS`] and an arm to [`dispatch`], all in this file.
+//! [`HELP_GROUPS`] and an arm to `run_command`, all in this file.
 
+#[cfg(feature = "daemons")]
 mod agent;
 mod alert;
 mod alloc;
@@ -11,8 +12,10 @@ pub mod completion;
 mod context;
 mod convert;
 mod deployment;
+#[cfg(feature = "daemons")]
 mod dev;
 mod doctor;
+#[cfg(feature = "daemons")]
 mod down;
 mod events;
 mod exec;
@@ -32,6 +35,7 @@ mod plan;
 mod port_forward;
 mod prompt;
 mod rebalance;
+#[cfg(feature = "daemons")]
 mod registrator;
 mod registry;
 mod restart;
@@ -41,6 +45,7 @@ mod runs;
 mod scale;
 mod schema;
 mod secret;
+#[cfg(feature = "daemons")]
 mod server;
 mod service;
 mod signal;
@@ -48,6 +53,7 @@ mod start;
 mod status;
 mod stop;
 mod stream;
+#[cfg(feature = "daemons")]
 mod supervise;
 pub mod token;
 mod top;
@@ -168,6 +174,7 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
 #[command(defer = true)]
 pub enum Command {
     /// Run a local server and agent for development
+    #[cfg(feature = "daemons")]
     Dev(dev::Args),
     /// Submit jobs and wait until they are healthy or fail
     Run(run::Args),
@@ -230,6 +237,7 @@ pub enum Command {
     /// Show who changed what, and the denied requests
     Audit(audit::Args),
     /// Run jobs on this host or in a container, without servers
+    #[cfg(feature = "daemons")]
     Supervise(supervise::Args),
     /// Explain the state of a job, an allocation or a node
     Why(why::Args),
@@ -258,14 +266,22 @@ pub enum Command {
     /// Show the name, role and scopes of the token in use
     Whoami(token::WhoamiArgs),
     /// Run a server, or list the cluster's servers
+    #[cfg(feature = "daemons")]
     Server(server::Args),
+    /// List the cluster's servers
+    #[cfg(not(feature = "daemons"))]
+    #[command(subcommand)]
+    Server(members::ServerCommand),
     /// Run an agent, which runs tasks on this node
+    #[cfg(feature = "daemons")]
     Agent(agent::Args),
     /// Preview the Consul changes of registrator mode
+    #[cfg(feature = "daemons")]
     Registrator(registrator::Args),
     /// Install and start the server and agent as systemd services
     Up(up::Args),
     /// Stop and remove the services installed by `up`
+    #[cfg(feature = "daemons")]
     Down(down::Args),
     /// Check this host and its cluster, and print fixes
     Doctor(doctor::Args),
@@ -284,15 +300,21 @@ pub enum Command {
 /// # Errors
 /// The command's failure, or an invalid `contexts.yml` if the command sends requests to a cluster.
 pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
-    // Only commands that send requests read the contexts. The others must work even if that file is invalid.
-    let in_context = || crate::api_client::in_context(global);
+    #[cfg(feature = "daemons")]
     if matches!(
         command,
         Command::Server(_) | Command::Agent(_) | Command::Dev(_) | Command::Supervise(_) | Command::Up(_)
     ) {
         crate::daemon::reset_inherited();
     }
+    run_command(command, global)
+}
+
+fn run_command(command: Command, global: &Global) -> Result<Exit, Failure> {
+    // Only commands that send requests read the contexts. The others must work even if that file is invalid.
+    let in_context = || crate::api_client::in_context(global);
     match command {
+        #[cfg(feature = "daemons")]
         Command::Dev(args) => dev::main(&args, global),
         Command::Run(args) => run::main(&args, &in_context()?),
         Command::Init(args) => init::main(&args, global),
@@ -324,6 +346,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Export(args) => export::main(&args, &in_context()?),
         Command::Events(args) => events::main(&args, &in_context()?),
         Command::Audit(args) => audit::main(&args, &in_context()?),
+        #[cfg(feature = "daemons")]
         Command::Supervise(args) => supervise::main(&args, global),
         Command::Why(args) => why::main(&args, &in_context()?),
         Command::Top(args) => top::main(&args, &in_context()?),
@@ -338,13 +361,20 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Login(args) => login::main(&args, global),
         Command::Whoami(_) => token::whoami(&in_context()?),
         Command::Operator(args) => operator::main(&args, &in_context()?),
+        #[cfg(feature = "daemons")]
         Command::Server(server::Args { command: Some(members::ServerCommand::Members), .. }) => {
             members::main(&in_context()?)
         }
+        #[cfg(feature = "daemons")]
         Command::Server(args) => server::main(&args, global),
+        #[cfg(feature = "daemons")]
         Command::Agent(args) => agent::main(&args, global),
+        #[cfg(feature = "daemons")]
         Command::Registrator(args) => registrator::main(&args, global),
+        #[cfg(not(feature = "daemons"))]
+        Command::Server(members::ServerCommand::Members) => members::main(&in_context()?),
         Command::Up(args) => up::main(&args, global),
+        #[cfg(feature = "daemons")]
         Command::Down(args) => down::main(&args, global),
         Command::Doctor(args) => doctor::main(&args, &in_context()?),
         Command::Context(args) => context::main(&args, global),

@@ -10,7 +10,7 @@ use crate::output::Out;
 pub struct Args {}
 
 pub fn main(_: &Args, global: &Global) -> Result<Exit, Failure> {
-    let document = server::status::version();
+    let document = server_core::state::own_version();
     let Version { version, wire, state, disk } = &document;
     let summary = format!("minijob {version} (wire {wire}, state {state}, disk {disk})");
     Out::new(global).report(&document, &summary)

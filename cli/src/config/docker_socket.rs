@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use client::drivers::docker::DEFAULT_SOCKET;
+use proto::model::DEFAULT_DOCKER_SOCKET;
 
 use super::values::parse_docker_socket;
 
@@ -32,7 +32,7 @@ impl DockerSocket {
         let given = self.docker_socket.clone();
         given
             .or_else(|| socket_from_docker_host(std::env::var("DOCKER_HOST").ok().as_deref()))
-            .unwrap_or_else(|| DEFAULT_SOCKET.into())
+            .unwrap_or_else(|| DEFAULT_DOCKER_SOCKET.into())
     }
 }
 

@@ -1,22 +1,29 @@
 //! Configuration of the daemons and of the CLI. The order of precedence is flag, environment variable, file,
 //! default.
 
+#[cfg(feature = "daemons")]
 pub mod agent;
 pub mod contexts;
 pub mod docker_socket;
 pub mod logging;
+#[cfg(feature = "daemons")]
 pub mod server;
 
 pub mod entry;
 mod file;
 mod flags;
+#[cfg(feature = "daemons")]
 pub mod grants;
+#[cfg(feature = "daemons")]
 pub mod networks;
 mod origin;
+#[cfg(feature = "daemons")]
 mod registrator;
+#[cfg(feature = "daemons")]
 mod registries;
 mod sources;
 mod values;
+#[cfg(feature = "daemons")]
 mod watch;
 
 #[cfg(test)]
@@ -28,7 +35,9 @@ pub use entry::{changes, log_changes, log_overridden, log_reload_error, print_en
 pub use file::invalid_file;
 pub use flags::parse_flags;
 pub use origin::{ArgOrigins, Origin};
+#[cfg(feature = "daemons")]
 pub use registrator::RegistratorConfig;
+#[cfg(feature = "daemons")]
 pub use registries::{Consul, parse_consul_address as consul_address};
 pub use values::{ResourceAmounts, parse_name};
 

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+#[cfg(feature = "daemons")]
 use client::artifacts::Limits;
+#[cfg(feature = "daemons")]
 use client::drivers::docker;
 use jobspec::validate::META_ENTRIES;
 use jobspec::yaml::{Entries, Node, Reader, Value, list_items, pairs};
@@ -153,6 +155,7 @@ pub fn parse_amounts(text: &str) -> Result<ResourceAmounts, String> {
 }
 
 /// Decodes `{socket: /var/run/docker.sock, auth_file: /etc/minijob/registries.json, keep_images: 7d}`.
+#[cfg(feature = "daemons")]
 pub(super) fn docker_config(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<docker::Config> {
     let table = Entries::read(reader, node, key, &["socket", "auth_file", "keep_images"]);
     let defaults = docker::Config::default();
@@ -167,6 +170,7 @@ pub(super) fn docker_config(reader: &mut Reader<'_>, node: &Node, key: &str) -> 
 }
 
 /// Decodes the `artifacts` section of agent.yml.
+#[cfg(feature = "daemons")]
 pub(super) fn artifact_limits(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Limits> {
     const KEYS: &[&str] = &["max_download", "max_unpacked", "max_entries", "cache_size"];
     let table = Entries::read(reader, node, key, KEYS);

@@ -14,8 +14,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use proto::error::Error;
-use rustix::process::{self, DumpableBehavior, Gid, Resource, Rlimit, Signal, Uid};
-use rustix::thread::{self, CapabilitySet, CapabilitySets};
+use rustix::process::{self, Resource, Rlimit, Signal};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -88,7 +87,8 @@ fn spawn(function: &str) -> io::Result<(Child, UnixStream)> {
     let (socket, theirs) = UnixStream::pair()?;
     socket.set_write_timeout(Some(TIMEOUT))?;
     // Unlike the binary's path, this link stays valid when an upgrade replaces the file.
-    let child = Command::new("/proc/self/exe")
+    let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+    let child = Command::new(program)
         .arg0("minijob-sandbox")
         .env_clear()
         .env(FUNCTION_VARIABLE, function)
@@ -180,8 +180,12 @@ pub(crate) fn serve<S: Deserialize<'static>, I: Deserialize<'static>, O: Seriali
     Ok(())
 }
 
-/// Applies the limits and drops all privileges. The process has only one thread.
-fn confine() -> io::Result<()> {
+/// The process has only one thread.
+#[cfg(target_os = "linux")]
+fn drop_privileges() -> io::Result<()> {
+    use rustix::process::{DumpableBehavior, Gid, Uid};
+    use rustix::thread::{self, CapabilitySet, CapabilitySets};
+
     // The daemons' units protect them from the OOM killer, and a child inherits that.
     std::fs::write("/proc/self/oom_score_adj", "1000").ok();
     if process::geteuid().is_root() {
@@ -194,7 +198,14 @@ fn confine() -> io::Result<()> {
     let none = CapabilitySet::empty();
     thread::set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })?;
     thread::set_no_new_privs(true)?;
-    process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    Ok(process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+}
+
+/// Applies the limits and drops all privileges.
+fn confine() -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    drop_privileges()?;
+
     for (resource, soft, hard) in [
         (Resource::Data, MEMORY_MIB << 20, MEMORY_MIB << 20),
         (Resource::Stack, STACK_MIB << 20, STACK_MIB << 20),
@@ -204,7 +215,12 @@ fn confine() -> io::Result<()> {
     ] {
         let inherited = process::getrlimit(resource).maximum.unwrap_or(u64::MAX);
         let limit = Rlimit { current: Some(soft.min(inherited)), maximum: Some(hard.min(inherited)) };
-        process::setrlimit(resource, limit)?;
+        let applied = process::setrlimit(resource, limit);
+
+        // macOS refuses some of these limits. There, the CLI checks only the user's own templates.
+        if cfg!(target_os = "linux") {
+            applied?;
+        }
     }
     Ok(())
 }

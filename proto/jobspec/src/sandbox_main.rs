@@ -5,9 +5,10 @@
 use crate::sandbox::{FUNCTION_VARIABLE, PANIC_EXIT_CODE, serve};
 use crate::{notification, template};
 
-// SAFETY: the C runtime calls each function in `.init_array` once, on the main thread, after libc is initialized.
+// SAFETY: the C runtime calls each function in this section once, on the main thread, after libc is initialized.
 #[allow(unsafe_code)]
-#[unsafe(link_section = ".init_array")]
+#[cfg_attr(target_os = "linux", unsafe(link_section = ".init_array"))]
+#[cfg_attr(target_os = "macos", unsafe(link_section = "__DATA,__mod_init_func,mod_init_funcs"))]
 #[used]
 static ENTRY_POINT: extern "C" fn() = enter;
 

@@ -10,6 +10,8 @@ use super::named::named_enum;
 use super::{ImageName, Rlimit};
 use crate::encoding::{is_default, optional_millis};
 
+pub const DEFAULT_DOCKER_SOCKET: &str = "/var/run/docker.sock";
+
 /// The container-specific settings of a task. Empty and `None` values use the default of the image or the
 /// Docker daemon.
 #[serde_with::apply(_ => #[serde(default, skip_serializing_if = "is_default")])]

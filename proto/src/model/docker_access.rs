@@ -169,6 +169,16 @@ impl Subnet {
 }
 
 impl Group {
+    /// Returns the first key of a container, a volume or a network that needs `allow_root`.
+    #[must_use]
+    pub fn first_docker_root_setting(&self) -> Option<String> {
+        let of_tasks = self
+            .tasks
+            .values()
+            .filter_map(|task| Some(task.container()?.root_settings(task.resources.cpu_millis)));
+        of_tasks.flatten().map(|key| format!("docker.{key}")).chain(self.root_settings()).next()
+    }
+
     /// Returns the settings of the group's volumes, networks and mounts that need `allow_root`, such as
     /// `volumes.data.driver`. The tasks have further ones.
     pub fn root_settings(&self) -> impl Iterator<Item = String> {

@@ -57,7 +57,9 @@ pub use anonymous_volume::{
 };
 pub use artifact::{Artifact, ArtifactFormat, ArtifactHeader};
 pub use check_result::{CheckResult, CheckStatus};
-pub use container::{Auth, Build, Container, Healthcheck, LocalImage, Logging, Network, Pull};
+pub use container::{
+    Auth, Build, Container, DEFAULT_DOCKER_SOCKET, Healthcheck, LocalImage, Logging, Network, Pull,
+};
 pub use data::{DataContent, DataFault, DataFlag, DataId, DataIds, DataState, data_loss_condition};
 pub use dependency::{Condition, Dependency};
 pub use docker_access::cpu_shares;

@@ -13,7 +13,7 @@ use server_core::state::State;
 use server_core::state::backup::schedule::{Schedule, file_name};
 use server_core::state::backup::{self, Meta};
 
-use super::{BackupWriter, is_unfinished};
+use super::{NewFile, is_unfinished};
 use crate::cluster::Cluster;
 use crate::raft::Leadership;
 
@@ -112,7 +112,7 @@ fn names(dir: &Path) -> io::Result<Vec<String>> {
 }
 
 fn write(path: &Path, state: &State, meta: &Meta) -> io::Result<u64> {
-    let mut file = BackupWriter::create(path, true)?;
+    let mut file = NewFile::create(path, true)?;
     backup::write(state, meta, &mut file)?;
     file.commit()
 }
@@ -154,7 +154,8 @@ mod tests {
         let mut left = names(&to).unwrap();
         left.sort();
         assert_eq!(left.len(), 3, "{left:?}");
-        let newest = crate::backup::read(&to.join(&left[2])).unwrap();
+        let newest =
+            server_core::state::backup::read(&std::fs::read(to.join(&left[2])).unwrap()[..]).unwrap();
         assert_eq!((newest.meta.taken_at, newest.state.revision), (now, world.state.revision));
         assert_eq!(left[0], "mine.snapshot");
         assert_eq!(scheduled.counts.taken.load(Ordering::Relaxed), 4);

@@ -32,7 +32,6 @@ pub use members::{Member, MemberStatus, MembershipError};
 pub use reads::ReadError;
 pub(crate) use recovery::StoppedLog;
 pub(crate) use snapshot::free_bytes;
-pub(crate) use storage::durable::sync_parent;
 pub use storage::format::FORMAT as DISK_VERSION;
 pub use transport::auth::require_role;
 pub(crate) use transport::dial::CONNECTION_WINDOW_BYTES;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use client::runner::tasks::container;
 use proto::model::{Job, Permission, Volume, VolumeSource};
 
 use super::project::Project;
@@ -28,7 +27,7 @@ pub(super) fn report(project: &mut Project<'_>, job: &Job) {
     if !paths.is_empty() {
         project.needs_permission(&Permission::Paths(&paths).setting(namespace));
     }
-    if job.groups.values().any(|group| container::check(namespace, group).is_err()) {
+    if job.groups.values().any(|group| group.first_docker_root_setting().is_some()) {
         project.needs_permission(&Permission::Root.setting(namespace));
     }
 }

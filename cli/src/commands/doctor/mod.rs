@@ -12,7 +12,7 @@ use proto::view::{Diagnosis, Topic};
 use self::report::Report;
 use super::{members, up};
 use crate::api_client::{Servers, is_transient, read};
-use crate::config::{SYSTEM_DIR, agent};
+use crate::config::SYSTEM_DIR;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Tone};
@@ -41,6 +41,9 @@ pub struct Args {
 /// # Errors
 /// `Kind::Forbidden` with `--local` if the user is not root, or if the servers refuse the token.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    if args.local && !cfg!(feature = "daemons") {
+        return Err(crate::host::needs_daemons("--local").into());
+    }
     let is_root = nix::unistd::geteuid().is_root();
     if args.local && !is_root {
         let error = Error::forbidden("only root can check this host");
@@ -48,22 +51,28 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     let is_installed = |file: &str| Path::new(SYSTEM_DIR).join(file).exists();
     let checks_host = args.local || (is_root && is_installed("agent.yml"));
-    let agent = if checks_host { Some(up::local::configs(global)?.1) } else { None };
     let has_api_access =
         is_installed("server.yml") || global.addr().is_some() || global.resolved_context.is_some();
 
     let mut report = Report::default();
     runtime::single_threaded(async {
-        if let Some(agent) = &agent {
-            report.add(HOST_TOPICS, up::local::check_host(agent).await);
+        #[cfg(feature = "daemons")]
+        if checks_host {
+            let (_, agent) = up::local::configs(global)?;
+            report.add(HOST_TOPICS, up::local::check_host(&agent).await);
+            if args.local {
+                report.skip_reason = "run without --local to check the cluster";
+                return Ok(());
+            }
+            if !has_api_access {
+                check_worker(&agent, &mut report).await;
+                return Ok(());
+            }
         }
-        match &agent {
-            _ if args.local => report.skip_reason = "run without --local to check the cluster",
-            Some(agent) if !has_api_access => check_worker(agent, &mut report).await,
-            _ => match check_cluster(global, &mut report).await {
-                Err(error) if is_transient(&error) => report.add([], [no_server(error, has_api_access)]),
-                result => result?,
-            },
+
+        match check_cluster(global, &mut report).await {
+            Err(error) if is_transient(&error) => report.add([], [no_server(error, has_api_access)]),
+            result => result?,
         }
         Ok(())
     })?;
@@ -82,7 +91,8 @@ fn no_server(error: Error, is_cluster_known: bool) -> Diagnosis {
 }
 
 /// A host that runs only an agent has no API token, and can ask the servers only about its own node.
-async fn check_worker(agent: &agent::Config, report: &mut Report) {
+#[cfg(feature = "daemons")]
+async fn check_worker(agent: &crate::config::agent::Config, report: &mut Report) {
     report.skip_reason = "this host has no API token; run the command on a server to check the cluster";
     let message = match up::local::Probe::remote(agent).is_node_up().await {
         Ok(true) => return report.add([Topic::Nodes], []),

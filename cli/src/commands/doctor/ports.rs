@@ -20,7 +20,12 @@ pub(super) async fn check(nodes: &[NodeView]) -> Option<Vec<Diagnosis>> {
 /// A host uses its own address as the source of packets to that address.
 fn is_this_host(address: &str) -> bool {
     let Ok(ip) = address.parse() else { return false };
-    client::session::address::toward(&[std::net::SocketAddr::new(ip, 1).to_string()]) == Some(ip)
+    let source = std::net::UdpSocket::bind(if address.contains(':') { "[::]:0" } else { "0.0.0.0:0" })
+        .and_then(|socket| {
+            socket.connect(std::net::SocketAddr::new(ip, 1))?;
+            socket.local_addr()
+        });
+    source.is_ok_and(|source| source.ip() == ip)
 }
 
 async fn check_node(from: &str, node: &NodeView) -> Vec<Diagnosis> {

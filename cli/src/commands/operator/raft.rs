@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use proto::api::cluster::RemoveServer;
 use proto::error::Error;
 use proto::time::now;
+#[cfg(feature = "daemons")]
 use server::recovery::Survivor;
 use server_core::membership::recovery::{Contact, OtherServer};
 
@@ -43,6 +44,7 @@ pub enum RaftCommand {
     /// Run this on a surviving server's host, whether the server is running or stopped. That server becomes a
     /// cluster of one with the same jobs, nodes, tokens and certificates. Running tasks are not restarted.
     /// Changes that only the lost servers had stored are lost.
+    #[cfg(feature = "daemons")]
     Recover(RecoverArgs),
 }
 
@@ -62,6 +64,7 @@ pub struct RecoverArgs {
 pub(super) fn main(command: &RaftCommand, global: &Global) -> Result<Exit, Failure> {
     let server = match command {
         RaftCommand::Remove { server } => server,
+        #[cfg(feature = "daemons")]
         RaftCommand::Recover(args) => return recover(args, global),
     };
     let result = api_client::send(global, &RemoveServer { name: server.clone() })?;
@@ -75,6 +78,7 @@ pub(super) fn main(command: &RaftCommand, global: &Global) -> Result<Exit, Failu
 
 /// # Errors
 /// See [`Survivor`]. Fails with `Kind::Refused` if the recovery is not confirmed.
+#[cfg(feature = "daemons")]
 fn recover(args: &RecoverArgs, global: &Global) -> Result<Exit, Failure> {
     let data_dir = match &args.data_dir {
         Some(dir) => dir.clone(),
@@ -102,6 +106,7 @@ fn recover(args: &RecoverArgs, global: &Global) -> Result<Exit, Failure> {
     })
 }
 
+#[cfg(feature = "daemons")]
 fn describe(survivor: &Survivor, others: &[OtherServer]) -> String {
     let state = survivor.state();
     let removed = others.iter().map(|OtherServer { name, addr, contact, .. }| match contact {

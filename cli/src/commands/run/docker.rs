@@ -1,6 +1,7 @@
 //! The options and checks of `run` that concern the local Docker daemon.
 
 use import::compose::ProjectInfo;
+#[cfg(feature = "daemons")]
 use import::docker::LocalDocker;
 use proto::error::Error;
 use proto::model::Job;
@@ -27,6 +28,7 @@ pub struct Args {
     pub socket: DockerSocket,
 }
 
+#[cfg(feature = "daemons")]
 impl Args {
     /// Returns a Docker client and its scratch directory, which must outlive it.
     pub(super) fn client(&self) -> Result<(LocalDocker, TempDir), Error> {
@@ -39,6 +41,7 @@ impl Args {
 /// Fails if docker-compose runs one of the projects here and any of `jobs` may be placed on this host,
 /// because two copies of a project would use the same ports and data. An unreachable Docker daemon counts as
 /// having no containers.
+#[cfg(feature = "daemons")]
 pub(super) async fn check_compose_conflict(
     args: &Args,
     jobs: &[Job],

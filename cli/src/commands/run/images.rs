@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+#[cfg(feature = "daemons")]
 use import::docker::LocalDocker;
 use proto::api::jobs::ImageUpdate;
 use proto::error::Error;
@@ -26,6 +27,7 @@ impl ImageUpdates {
         let uses_docker = !loaded.projects.is_empty() && socket.path().exists();
         // Local images are optional, so a missing scratch directory is treated like a missing Docker daemon.
         let scratch = if uses_docker { tempfile::tempdir().ok() } else { None };
+        #[cfg(feature = "daemons")]
         let docker = scratch.as_ref().map(|scratch| LocalDocker::new(&socket.path(), scratch.path()));
 
         let mut updates = BTreeMap::new();
@@ -42,6 +44,7 @@ impl ImageUpdates {
             {
                 has_tags = true;
                 // The CLI must work without a Docker daemon, so an error is treated like a missing image.
+                #[cfg(feature = "daemons")]
                 if follows_local
                     && let Some(docker) = &docker
                     && let Ok(Some(digest)) = docker.digest(container).await

@@ -19,6 +19,7 @@ mod print;
 mod report;
 mod submit;
 mod submitted;
+#[cfg(feature = "daemons")]
 mod take_over;
 mod watch;
 
@@ -150,11 +151,13 @@ async fn deploy(
     build_images(&mut jobs, Purpose::Deploy, &args.docker.socket, servers, &mut progress).await?;
 
     // `validate_flags` has checked that a takeover has exactly one project.
+    #[cfg(feature = "daemons")]
     if args.docker.take_over
         && let ([job], [project]) = (&mut jobs[..], &projects[..])
     {
         return run_takeover(args, job, project, &images, servers, &mut progress).await;
     }
+    #[cfg(feature = "daemons")]
     docker::check_compose_conflict(&args.docker, &jobs, &projects, servers).await?;
 
     let ctrl_c = async { tokio::signal::ctrl_c().await.unwrap_or_default() };
@@ -193,6 +196,7 @@ fn needs_alerting(job: &Job) -> bool {
     !job.is_batch() || job.has_runs() || !job.alerts.channels.is_empty()
 }
 
+#[cfg(feature = "daemons")]
 async fn run_takeover(
     args: &Args,
     job: &mut Job,
@@ -275,6 +279,9 @@ fn validate_flags(args: &Args, loaded: &Loaded) -> Result<(), Error> {
         return Err(Error::invalid(message));
     }
 
+    if args.docker.take_over && !cfg!(feature = "daemons") {
+        return Err(crate::host::needs_daemons("--take-over"));
+    }
     let is_single_project = jobs.len() == 1 && projects.len() == 1;
     if args.docker.take_over && !is_single_project {
         let message = "--take-over requires exactly one docker-compose project";

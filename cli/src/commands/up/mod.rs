@@ -1,5 +1,6 @@
 //! `minijob up`: installs the server and the agent as systemd services, on this host or over SSH.
 
+#[cfg(feature = "daemons")]
 pub mod local;
 mod ssh;
 
@@ -53,5 +54,12 @@ pub struct Args {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    if args.remote.ssh.is_empty() { local::main(args, global) } else { ssh::main(args, global) }
+    if !args.remote.ssh.is_empty() {
+        return ssh::main(args, global);
+    }
+
+    #[cfg(feature = "daemons")]
+    return local::main(args, global);
+    #[cfg(not(feature = "daemons"))]
+    Err(crate::host::needs_daemons("`up` without --ssh").into())
 }

@@ -81,7 +81,7 @@ const COLLECT_OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the end of an allocation waits for Docker to rename its containers.
 const RENAME_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
+pub const DEFAULT_SOCKET: &str = proto::model::DEFAULT_DOCKER_SOCKET;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {

@@ -32,11 +32,9 @@ pub struct RootNotAllowed {
 /// # Errors
 /// Names the first key that needs it.
 pub fn check(namespace: &str, group: &Group) -> Result<(), RootNotAllowed> {
-    let settings = |task: &model::Task| Some(task.container()?.root_settings(task.resources.cpu_millis));
-    let keys =
-        group.tasks.values().filter_map(|task| settings(task)).flatten().map(|key| format!("docker.{key}"));
-    let first = keys.chain(group.root_settings()).next();
-    first.map_or(Ok(()), |key| Err(RootNotAllowed { key, namespace: namespace.to_owned() }))
+    group
+        .first_docker_root_setting()
+        .map_or(Ok(()), |key| Err(RootNotAllowed { key, namespace: namespace.to_owned() }))
 }
 
 #[must_use]

@@ -54,7 +54,7 @@ pub use cluster::clock::{Clock, MovedRecords};
 pub use cluster::epochs::{Epochs, RestorePoint};
 pub use cluster::settings::{Setting, SettingChange, SettingRange, SettingValue, Settings, Strategy};
 pub use cluster::staging::{RESTORE_BYTES_MAX, Staging};
-pub use cluster::version::{MAX_CLUSTER_VERSION, next_cluster_version};
+pub use cluster::version::{DISK_VERSION, MAX_CLUSTER_VERSION, next_cluster_version, own_version};
 pub use codec::{RecordError, decode_command, encode_command, read_snapshot, write_snapshot};
 pub use command::{COMMAND_BYTES_MAX, Command, DrainStep, Gc, Kind, LivenessChange};
 pub use dedup::DedupCache;

@@ -11,7 +11,7 @@ use super::Error;
 use crate::raft::storage::durable;
 
 /// The format that this binary reads and writes.
-pub const FORMAT: u32 = 2;
+pub const FORMAT: u32 = server_core::state::DISK_VERSION;
 
 const FILE: &str = "format";
 const LOCK: &str = "lock";

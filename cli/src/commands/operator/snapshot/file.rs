@@ -6,7 +6,6 @@ use proto::error::Error;
 use proto::ids::{ClusterEpoch, Revision};
 use proto::time::{Timestamp, now};
 use serde::Serialize;
-use server::backup::ReadError;
 use server_core::state::backup::{self, Backup};
 
 use crate::exit::{Exit, Failure};
@@ -61,7 +60,9 @@ impl SnapshotSummary {
 /// `Kind::NotFound` if the file does not exist, `Kind::Refused` if it cannot be read, and
 /// `Kind::Invalid` if it is corrupt or unsupported.
 pub(super) fn read(path: &Path) -> Result<Backup, Error> {
-    server::backup::read(path).map_err(|ReadError { source, .. }| read_error(path, &source))
+    let file = std::fs::File::open(path).map_err(backup::Error::Io);
+    file.and_then(|file| backup::read(std::io::BufReader::new(file)))
+        .map_err(|error| read_error(path, &error))
 }
 
 pub(super) fn read_error(path: &Path, error: &backup::Error) -> Error {

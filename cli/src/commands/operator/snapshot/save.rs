@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use futures::StreamExt as _;
 use proto::error::Error;
+use proto::fs::NewFile;
 use proto::wire::v1;
-use server::backup::BackupWriter;
 
 use super::file::{SnapshotSummary, read_error};
 use super::progress::Progress;
@@ -43,10 +43,11 @@ pub struct Args {
 /// written.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let to_error = |cause: io::Error| write_error(&args.file, &cause);
-    let mut file = BackupWriter::create(&args.file, args.force).map_err(to_error)?;
+    let mut file = NewFile::create(&args.file, args.force).map_err(to_error)?;
     runtime::single_threaded(fetch(&mut file, &args.file, global))?;
     // Read the file back to detect corruption from the network or the disk.
-    let backup = file.verify().map_err(|error| read_error(&args.file, &error))?;
+    let backup = server_core::state::backup::read(file.reader().map_err(to_error)?)
+        .map_err(|error| read_error(&args.file, &error))?;
     file.commit().map_err(to_error)?;
     let view = SnapshotSummary::new(&args.file, &backup);
     Out::new(global).print(&view, |out| {
@@ -60,7 +61,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     })
 }
 
-async fn fetch(file: &mut BackupWriter, path: &Path, global: &Global) -> Result<(), Failure> {
+async fn fetch(file: &mut NewFile, path: &Path, global: &Global) -> Result<(), Failure> {
     let call = |client| async move {
         api_client::streams(client).get_snapshot(v1::GetSnapshotRequest::default()).await
     };

@@ -8,6 +8,21 @@
 /// The highest cluster version that this binary supports.
 pub const MAX_CLUSTER_VERSION: u32 = 1;
 
+/// The format of a server's data directory.
+pub const DISK_VERSION: u32 = 2;
+
+/// Returns the versions of this binary.
+#[must_use]
+pub fn own_version() -> proto::view::Version {
+    let version = env!("CARGO_PKG_VERSION").to_owned();
+    proto::view::Version {
+        version,
+        wire: proto::wire::WIRE_VERSION,
+        state: MAX_CLUSTER_VERSION,
+        disk: DISK_VERSION,
+    }
+}
+
 /// Returns the version to raise the cluster to, or `None` to stay at `current`.
 ///
 /// `own` is the leader's maximum version and `others` are those of the other servers. An unreachable server
