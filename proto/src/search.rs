@@ -4,9 +4,11 @@ use std::collections::{BTreeSet, VecDeque};
 
 pub use regex::bytes::Regex;
 use regex::bytes::RegexBuilder;
+pub use regex::escape;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AllocId, JobKey};
+use crate::time::Timestamp;
 
 const MAX_PATTERN_BYTES: usize = 1024;
 /// The time for one byte of a log is at worst proportional to this size.
@@ -33,6 +35,10 @@ pub struct LogSearch {
     pub until_ms: Option<u64>,
     /// Returns only this many matches, counted from the end.
     pub tail: Option<u32>,
+    /// The times of the first and the last line by the node's clock, in place of the ages.
+    pub between: Option<(Timestamp, Timestamp)>,
+    /// Adds this many lines before and after each match. They have its time, and count as matches.
+    pub context: u8,
 }
 
 impl LogSearch {

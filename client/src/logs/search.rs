@@ -24,6 +24,9 @@ const BLOCK_BYTES: usize = 128 << 10;
 /// A stream is read until it holds this many bytes of matches.
 const PENDING_BYTES: usize = 16 << 10;
 
+/// The context of a match comes from this many bytes on each side.
+const CONTEXT_BYTES: u64 = 4 << 10;
+
 /// A line that ends with a newline.
 #[derive(Debug)]
 pub struct Match {
@@ -34,6 +37,8 @@ pub struct Match {
 }
 
 pub struct Search<'a> {
+    /// The number of lines to add on each side of a match.
+    pub context: usize,
     regex: Regex,
     times: RangeInclusive<Timestamp>,
     /// Called before each block. Its error ends the search.
@@ -58,7 +63,7 @@ impl<'a> Search<'a> {
         may_continue: &'a dyn Fn() -> io::Result<()>,
     ) -> Self {
         let block = vec![0; BLOCK_BYTES];
-        Self { regex, times, may_continue, block, streams: Vec::new(), next: BinaryHeap::new() }
+        Self { context: 0, regex, times, may_continue, block, streams: Vec::new(), next: BinaryHeap::new() }
     }
 
     /// Adds a stream, and reads it up to its first match. A stream that does not exist is empty.
@@ -141,15 +146,52 @@ impl<'a> Search<'a> {
 
                 let time = time_at(line.start);
                 if time <= Some(until) {
-                    held_bytes += line.len() + size_of::<Match>();
-                    let line = [&block[line], b"\n"].concat().into();
-                    pending.push_back(Match { stream, time: time.unwrap_or(modified), line });
+                    let position = offset + line.start as u64..offset + line.end as u64;
+                    let [before, after] = context(&file, position, &self.regex, self.context)?;
+                    for line in before.into_iter().chain([[&block[line], b"\n"].concat().into()]).chain(after)
+                    {
+                        held_bytes += line.len() + size_of::<Match>();
+                        pending.push_back(Match { stream, time: time.unwrap_or(modified), line });
+                    }
                 }
             }
             unread.start += block.len() as u64;
         }
         Ok(false)
     }
+}
+
+/// Returns the lines before and after a match, except those that another match returns. The result does not depend
+/// on where the search began, so pages fit together.
+fn context(
+    file: &std::fs::File,
+    line: Range<u64>,
+    regex: &Regex,
+    lines: usize,
+) -> io::Result<[Vec<Bytes>; 2]> {
+    if lines == 0 {
+        return Ok(Default::default());
+    }
+
+    let read = |range: Range<u64>| {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        file.read_at(&mut bytes, range.start).map(|count| Bytes::from(bytes).slice(..count))
+    };
+    let earlier = read(line.start.saturating_sub(CONTEXT_BYTES)..line.start)?;
+    let later = read(line.end + 1..line.end + CONTEXT_BYTES)?;
+    let is_newline = |byte: &u8| *byte == b'\n';
+    let is_context = |line: &[u8]| line.strip_suffix(b"\n").is_some_and(|line| !regex.is_match(line));
+
+    let backward = earlier.split_inclusive(is_newline).rev();
+    let gap = backward.clone().take(2 * lines).position(|line| !is_context(line));
+    let mut before: Vec<Bytes> = backward
+        .take(gap.map_or(lines, |gap| gap.saturating_sub(lines)))
+        .map(Bytes::copy_from_slice)
+        .collect();
+    before.reverse();
+
+    let after = later.split_inclusive(is_newline).take(lines).take_while(|line| is_context(line));
+    Ok([before, after.map(Bytes::copy_from_slice).collect()])
 }
 
 /// Returns the lines that contain the pattern, without their newlines.
@@ -191,6 +233,19 @@ mod tests {
                 assert_eq!(found, Vec::from_iter(text.lines().filter(|it| regex.is_match(it.as_bytes()))), "{regex}");
             }
         }
+    }
+
+    #[test]
+    fn context_lines_of_neighboring_matches_appear_once() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let text: String = "123xx456x789abx".chars().flat_map(|line| [line, '\n']).collect();
+        std::fs::write(dir.path().join("t.stdout.0"), text).expect("writable");
+
+        let mut search = Search::new(regex("x"), Timestamp(0)..=Timestamp(u64::MAX), &|| Ok(()));
+        search.context = 2;
+        search.add(dir.path(), "t", Stream::Stdout).expect("readable");
+        let found = std::iter::from_fn(|| search.next_match().expect("readable"));
+        assert_eq!(found.map(|found| char::from(found.line[0])).collect::<String>(), "23xx456x78abx");
     }
 
     #[test]

@@ -69,7 +69,9 @@ fn search(query: &LogSearch, allocs: &Path, origins: &[LogChunk], output: &mut O
     };
     let ago = |ms: u64| Timestamp(now().0.saturating_sub(ms));
     let times = query.since_ms.map_or(Timestamp(0), ago)..=query.until_ms.map_or(Timestamp(u64::MAX), ago);
+    let times = query.between.map_or(times, |(first, last)| first..=last);
     let mut search = Search::new(query.regex().map_err(io::Error::other)?, times, &may_continue);
+    search.context = query.context.into();
     for LogChunk { alloc_id, task, stderr, .. } in origins {
         let dir = TaskDirs::new(&allocs.join(AllocId(*alloc_id).to_string()), task).logs;
         search.add(&dir, task, if *stderr { Stream::Stderr } else { Stream::Stdout })?;

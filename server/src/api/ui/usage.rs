@@ -22,6 +22,9 @@ use crate::api::handlers::{self, Call};
 /// A page asks the agents this often in one step of its charts, however often the state changes.
 const QUERIES_PER_STEP: u32 = 10;
 
+/// The shortest period of a chart.
+const MIN_STEPS: u32 = 5;
+
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(in crate::api) struct Usage {
@@ -32,13 +35,16 @@ pub(in crate::api) struct Usage {
     route: String,
     range: String,
     only: String,
+    /// The age of the job or the allocation, to which the default range is cut.
+    #[serde(skip)]
+    age: Option<Duration>,
     #[serde(skip)]
     cached: Option<(Instant, UsageView)>,
 }
 
 impl Usage {
     fn range(&self) -> TimeRange {
-        TimeRange::named_or_default(&self.range)
+        TimeRange::named_or_fitting(&self.range, self.age)
     }
 
     async fn subject(&self, call: Call<'_>) -> Result<Subject, Error> {
@@ -70,8 +76,18 @@ impl Source for Usage {
     async fn render(&mut self, call: Call<'_>) -> Result<Page, Error> {
         let subject = self.subject(call).await?;
         let (namespace, job) = subject.job();
+        let created_at = match &subject {
+            Subject::Job(header) => Some(header.job.created_at),
+            Subject::Alloc(header) => Some(header.alloc.created_at),
+            Subject::Node(_) | Subject::Route(_) => None,
+        };
+        self.age = created_at.filter(|_| self.range.is_empty()).map(|at| call.cluster.now().since(at));
+
         let range = self.range();
-        let since = Some(DurationParam(range.length));
+        let length = self
+            .age
+            .map_or(range.length, |age| (age + range.step).clamp(range.step * MIN_STEPS, range.length));
+        let since = Some(DurationParam(length));
 
         let request = GetUsage {
             namespace: namespace.to_owned(),

@@ -79,6 +79,18 @@ impl Chart<'_> {
         paths
     }
 
+    /// Returns `START=TEXT;` for each point. The page shows the text while the pointer is on that point.
+    fn values(&self) -> String {
+        let describe = |point: &UsagePoint| {
+            let values = self
+                .lines
+                .iter()
+                .filter_map(|(label, value)| Some(format!("{label} {}", (self.show)(value(point)?))));
+            format!("{}={};", point.at.0, values.collect::<Vec<_>>().join(", "))
+        };
+        self.points.iter().map(describe).collect()
+    }
+
     /// Draws each point as a horizontal segment. Adjacent segments are joined, and a missing point leaves a gap.
     fn line_path(&self, (_, value_at): &Line, top: u64) -> String {
         let mut path = String::new();
@@ -138,6 +150,7 @@ mod tests {
             events: &[],
             link: "",
         };
+        assert_eq!(chart.values(), "0=mean 50;1=mean 0;5=mean 100;");
         assert_eq!(
             Vec::from_iter(chart.paths().into_iter().map(|it| it.2)),
             ["M0 75H100V100H200M500 50H600", "M0 0h1000"]

@@ -11,11 +11,14 @@ use crate::layout::{Page, Section};
 
 pub const LINES_SHOWN: usize = 300;
 const NAMES_SHOWN: usize = 30;
-const STEP_MS: i64 = 100;
 
 #[derive(Debug)]
 pub struct LogLine {
     pub time: Timestamp,
+    /// The number of earlier lines with the same time.
+    pub rank: usize,
+    /// The line is only shown because a neighbor matches.
+    pub is_context: bool,
     pub alloc: AllocId,
     pub source: String,
     pub stderr: bool,
@@ -31,7 +34,11 @@ pub struct LogSearch<'a> {
     pub job: &'a str,
     pub node: &'a str,
     pub pattern: &'a str,
-    /// The lines surround this time. Without it, they are the last matches.
+    pub is_regex: bool,
+    pub is_latest: bool,
+    /// The time and the rank of the next page's first line.
+    pub next: Option<(Timestamp, usize)>,
+    /// The time that the user has selected in a chart.
     pub at: Option<Timestamp>,
     pub why: Option<Explanation>,
     pub lines: Vec<LogLine>,
@@ -49,8 +56,9 @@ impl LogSearch<'_> {
         [("namespace", self.namespace), ("job", self.job), ("node", self.node)]
     }
 
-    fn around(&self, at: &str) -> String {
-        url(links::LOGS, &[&self.filters()[..], &[("q", self.pattern), ("at", at)]].concat())
+    fn link(&self, position: &[(&str, &str)]) -> String {
+        let search = [("q", self.pattern), ("regex", if self.is_regex { "true" } else { "" })];
+        url(links::LOGS, &[&self.filters()[..], &search, position].concat())
     }
 
     /// Returns the index of the line that the page scrolls to.
@@ -60,13 +68,15 @@ impl LogSearch<'_> {
 
     /// Returns the links to the neighboring lines.
     fn paging(&self) -> Vec<(&'static str, String)> {
-        // More lines than a page can have the same time, and each link must get past them.
-        let first = self.lines.first().map(|line| line.time);
-        let earlier = first.map(|time| self.at.map_or(time, |at| time.min(at.shifted(-STEP_MS))));
-        let later = self.lines.last().zip(self.at).map(|(line, at)| line.time.max(at.shifted(STEP_MS)));
-        let ends = [("Earlier", earlier), ("Later", later)].into_iter();
-        let ends = ends.filter_map(|(label, at)| Some((label, self.around(&at?.to_string()))));
-        ends.chain(self.at.map(|_| ("Latest", self.around("")))).collect()
+        let link =
+            |time: Timestamp, skip: i64| self.link(&[("at", &time.to_string()), ("skip", &skip.to_string())]);
+        let earlier = self
+            .lines
+            .first()
+            .map(|line| ("Earlier", link(line.time, line.rank as i64 - LINES_SHOWN as i64)));
+        let later = self.next.map(|(time, rank)| ("Later", link(time, rank as i64)));
+        let latest = (!self.is_latest).then(|| ("Latest", self.link(&[])));
+        [earlier, later, latest].into_iter().flatten().collect()
     }
 }
 

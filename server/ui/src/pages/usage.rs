@@ -36,8 +36,14 @@ impl TimeRange {
     }
 
     #[must_use]
-    pub fn named_or_default(name: &str) -> Self {
-        RANGES.into_iter().find(|range| range.name == name).unwrap_or(DEFAULT_RANGE)
+    pub fn named_or_fitting(name: &str, age: Option<Duration>) -> Self {
+        let fits =
+            |range: &Self| range.length < DEFAULT_RANGE.length && age.is_some_and(|age| age <= range.length);
+        RANGES
+            .into_iter()
+            .find(|range| range.name == name)
+            .or(RANGES.into_iter().find(fits))
+            .unwrap_or(DEFAULT_RANGE)
     }
 }
 

@@ -11,7 +11,7 @@ mod follow;
 mod history;
 mod lines;
 mod runs;
-mod search;
+pub mod search;
 mod select;
 mod unreadable;
 
@@ -114,7 +114,7 @@ fn notice_chunk(notice: String, missing: bool) -> LogChunk {
 /// See [`logs`]. A search is also `invalid` with a bad pattern or range, or with `follow`.
 pub fn read_or_search(call: Call<'_>, query: Logs) -> Result<BoxStream<'static, LogChunk>, Error> {
     Ok(match query.is_search() {
-        true => Box::pin(search::start(call, &query)?),
+        true => Box::pin(search::start(call, &query, Default::default())?),
         false => Box::pin(logs(call.cluster, &call.context.sources, call.caller, query, true)?),
     })
 }

@@ -20,11 +20,11 @@ use crate::api::handlers::resolve::{self, Target};
 use crate::api::handlers::{Call, Caller};
 use crate::sessions::Hub;
 
-/// Starts a search, which ends when the stream is dropped.
-pub(super) fn start(call: Call<'_>, query: &Logs) -> Result<ReceiverStream<LogChunk>, Error> {
+/// Starts a search, which ends when the stream is dropped. `base` has the options that only the web UI uses.
+pub fn start(call: Call<'_>, query: &Logs, base: LogSearch) -> Result<ReceiverStream<LogChunk>, Error> {
     let Call { context, caller, .. } = call;
     let state = context.cluster.snapshot();
-    let search = to_search(&state, caller, query)?;
+    let search = to_search(&state, caller, query, base)?;
     check(query, &search)?;
     require_leader(&context.cluster, "log searches")?;
     let hosts: BTreeSet<NodeId> =
@@ -56,7 +56,7 @@ pub(super) fn start(call: Call<'_>, query: &Logs) -> Result<ReceiverStream<LogCh
     Ok(ReceiverStream::new(chunks))
 }
 
-fn to_search(state: &State, caller: &Caller, query: &Logs) -> Result<LogSearch, Error> {
+fn to_search(state: &State, caller: &Caller, query: &Logs, base: LogSearch) -> Result<LogSearch, Error> {
     let (name, group) =
         query.name.split_once('/').map_or((&*query.name, None), |(job, group)| (job, Some(group)));
     let mut search = LogSearch {
@@ -68,7 +68,7 @@ fn to_search(state: &State, caller: &Caller, query: &Logs) -> Result<LogSearch, 
         since_ms: query.since.map(|age| millis(age.0)),
         until_ms: query.until.map(|age| millis(age.0)),
         tail: query.tail,
-        ..LogSearch::default()
+        ..base
     };
     let is_listed = caller.listed(&query.namespace)?;
     if name == Logs::ALL_JOBS {
