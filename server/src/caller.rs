@@ -117,8 +117,9 @@ impl Caller {
         if !self.is_scoped() || self.scopes.iter().any(is_whole) {
             return Ok(());
         }
-        let permission =
-            format!("to change the secrets of `{namespace}`, which needs the whole namespace in its scope");
+        let permission = format!(
+            "to change the secrets of `{namespace}` or remove it, which needs the whole namespace in its scope"
+        );
         Err(self.refusal(&permission))
     }
 

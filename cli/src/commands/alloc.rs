@@ -40,8 +40,14 @@ pub enum AllocCommand {
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let Some(AllocCommand::Status { alloc }) = &args.command else { return list(global) };
-    let (namespace, name) = global.qualify(alloc);
-    let found = with_servers(global, async |servers| Ok(read::alloc(&servers, namespace, name).await?))?;
+    let found = with_servers(global, async |servers| {
+        let (namespace, name) = global.qualify(alloc);
+        let name = match super::target::split_group(alloc) {
+            Some(_) => super::target::find_task(&servers, global, alloc, None).await?.alloc,
+            None => name.to_owned(),
+        };
+        Ok(read::alloc(&servers, namespace, &name).await?)
+    })?;
     found.print(global, |out, view| status::alloc::show(out, view, now()))
 }
 

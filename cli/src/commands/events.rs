@@ -56,7 +56,7 @@ pub struct Args {
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     let (namespace, subject) = global.filter(args.subject.as_deref());
-    let request = Events {
+    let mut request = Events {
         namespace: namespace.to_owned(),
         subject: subject.to_owned(),
         follow: args.follow,
@@ -67,6 +67,14 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         since: args.since.map(|since| since.age(now())),
     };
     with_servers(global, async |servers| {
+        // The name of a node can have the same form as that of a group.
+        if let Some(text) = &args.subject
+            && let Some((job, _)) = super::target::split_group(subject)
+            && super::target::find_with_service(&servers, global, text).await.is_ok()
+        {
+            request.subject = job.to_owned();
+        }
+
         if args.follow {
             return follow(&servers, request, Stderr::new(global), |event| show(&mut out, event)).await;
         }

@@ -5,6 +5,7 @@ use proto::api::jobs::ExportJob;
 use proto::ids::JobVersion;
 
 use crate::api_client;
+use crate::commands::target::job_of;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 
@@ -27,7 +28,7 @@ pub struct Args {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (namespace, name) = global.qualify(&args.job);
+    let (namespace, name) = global.qualify(job_of(&args.job));
     let version = args.version.map(JobVersion);
     let request = ExportJob { name: name.to_owned(), namespace: namespace.to_owned(), version };
     let export = api_client::fetch(global, &request)?;

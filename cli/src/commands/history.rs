@@ -6,6 +6,7 @@ use proto::view::VersionView;
 
 use super::deployment;
 use crate::api_client::{read, with_servers};
+use crate::commands::target::job_of;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Tone, ago, cells};
@@ -24,7 +25,7 @@ pub struct Args {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (namespace, name) = global.qualify(&args.job);
+    let (namespace, name) = global.qualify(job_of(&args.job));
     let history = with_servers(global, async |servers| Ok(read::history(&servers, namespace, name).await?))?;
     let headings = ["VERSION", "STATUS", "SUBMITTED", "BY", "CHANGED", "MESSAGE"];
     history.print(global, |out, history| out.table(&headings, history.items.iter().map(row)))

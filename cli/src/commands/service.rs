@@ -9,6 +9,7 @@ use proto::model::{ReplicationRole, ServiceOverlay};
 use proto::view::{ServiceName, ServiceView, SlotName};
 
 use crate::api_client;
+use crate::commands::target::job_of;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Tone, cells};
@@ -96,7 +97,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 fn list(global: &Global, job: Option<&str>) -> Result<Exit, Failure> {
-    let (namespace, job) = global.filter(job);
+    let (namespace, job) = global.filter(job.map(job_of));
     let request = ListServiceNames { namespace: namespace.to_owned(), job: job.to_owned() };
     api_client::fetch(global, &request)?.print(global, |out, list| {
         if list.items.is_empty() {

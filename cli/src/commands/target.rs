@@ -54,6 +54,14 @@ pub fn split_group(text: &str) -> Option<(&str, &str)> {
     text.split_once('.').filter(|(_, group)| proto::names::is_name(group) && group.parse::<u32>().is_err())
 }
 
+/// Returns the job of a group or a slot, such as `prod/shop.web.0`, for a command that shows whole jobs.
+pub fn job_of(text: &str) -> &str {
+    text.split_once('.')
+        .map(|(job, _)| job)
+        .filter(|job| !job.is_empty() && !job.ends_with('/'))
+        .unwrap_or(text)
+}
+
 fn may_be_service(text: &str) -> bool {
     text.contains('/') || split_group(text).is_some()
 }

@@ -11,6 +11,7 @@ use proto::view::{UsageSeries, UsageView};
 
 use super::since::Since;
 use crate::api_client::{Servers, is_transient, with_servers};
+use crate::commands::target::job_of;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, cells, local_time, terminal};
@@ -50,7 +51,7 @@ pub struct Args {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (namespace, job) = global.filter(args.job.as_deref());
+    let (namespace, job) = global.filter(args.job.as_deref().map(job_of));
     let request = GetUsage {
         namespace: namespace.to_owned(),
         job: job.to_owned(),

@@ -11,6 +11,7 @@ use proto::view::LoginCode;
 use serde::Serialize;
 
 use crate::api_client::{Servers, with_servers};
+use crate::commands::target::job_of;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Stderr};
@@ -45,8 +46,11 @@ pub(super) struct Link {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let page =
-        args.job.as_ref().map(|job| global.qualify(job)).map(|(namespace, name)| links::job(namespace, name));
+    let page = args
+        .job
+        .as_ref()
+        .map(|job| global.qualify(job_of(job)))
+        .map(|(namespace, name)| links::job(namespace, name));
     with_servers(global, async |servers| {
         let link = login_link(&servers, page).await?;
         show(&link, args, global)?;

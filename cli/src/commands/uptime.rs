@@ -8,6 +8,7 @@ use proto::time::{Timestamp, now};
 use proto::view::UptimeView;
 
 use crate::api_client;
+use crate::commands::target::job_of;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, cells, format_duration, health};
@@ -32,7 +33,7 @@ pub struct Args {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (namespace, name) = global.filter(args.job.as_deref());
+    let (namespace, name) = global.filter(args.job.as_deref().map(job_of));
     let list =
         api_client::fetch(global, &ListUptime { namespace: namespace.to_owned(), job: name.to_owned() })?;
     list.print(global, |out, list| {

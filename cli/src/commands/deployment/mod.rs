@@ -13,6 +13,7 @@ use server_core::state::DeploymentAction;
 
 use super::run::{FollowArgs, Submitted};
 use crate::api_client::{Servers, read, with_servers};
+use crate::commands::target::job_of;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -81,13 +82,13 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     with_servers(global, async |servers| {
         let (target, action, follow) = match &args.command {
             DeploymentCommand::List { job } => {
-                let (namespace, job) = global.filter(job.as_deref());
+                let (namespace, job) = global.filter(job.as_deref().map(job_of));
                 let request = ListDeployments { namespace: namespace.to_owned(), job: job.to_owned() };
                 let list = servers.fetch(&request).await?;
                 return list.print(global, |out, view| show::list(out, &view.items, now()));
             }
             DeploymentCommand::Status { job, version } => {
-                let JobKey { namespace, name } = global.key(job);
+                let JobKey { namespace, name } = global.key(job_of(job));
                 let request = GetDeployment { name, namespace, version: version.map(JobVersion), wait: None };
                 let found = servers.fetch(&request).await?;
                 return found.print(global, |out, view| show::status(out, view, now()));
@@ -99,7 +100,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             DeploymentCommand::Resume { target, follow } => (target, DeploymentAction::Resume, Some(follow)),
             DeploymentCommand::Fail(target) => (target, DeploymentAction::Fail, None),
         };
-        let key = global.key(&target.job);
+        let key = global.key(job_of(&target.job));
         let written = change(&servers, &key, target.version, action).await?;
         let version = written.version;
         let summary = match action {

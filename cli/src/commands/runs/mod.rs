@@ -8,6 +8,7 @@ use proto::time::{Timestamp, now};
 use proto::view::{RunView, RunsSummary};
 
 use crate::api_client::{read, with_servers};
+use crate::commands::target::job_of;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, cells, format_duration, until};
@@ -33,7 +34,7 @@ pub struct Args {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let key = global.key(&args.job);
+    let key = global.key(job_of(&args.job));
     with_servers(global, async |servers| {
         if let Some(id) = args.run {
             let run = read::run(&servers, &key, id, None).await?;
