@@ -38,6 +38,12 @@ fn preview_is_removed_with_its_own_data_and_nothing_else() {
     in_ci("run -n pr-1 app.yml", 0);
     assert!(in_ci("exec pr-1/app.app -- busybox env", 0).stdout.contains("DB_PASSWORD=pa$$ #1\n"));
 
+    for command in
+        ["events", "top", "history", "export", "uptime", "service list", "deployment status", "alloc status"]
+    {
+        run(&format!("{command} prod/app.app"), 0);
+    }
+
     in_ci("run -n prod app.yml", 5);
     in_ci("namespace rm prod --yes", 5);
     run("namespace rm default --yes", 2);
@@ -63,7 +69,16 @@ fn preview_is_removed_with_its_own_data_and_nothing_else() {
         &format!("{JOB}volumes: {{up: {{docker: prod.app_uploads}}}}\nmounts: [{{volume: up, to: /up}}]"),
     );
     in_ci("secret import -n pr-2 .env", 0);
-    in_ci("run -n pr-2 app.yml", 1);
+    assert!(in_ci("run -n pr-2 app.yml", 1).stderr.contains("another namespace may need"));
+    run("run -n pr-2 app.yml", 1);
+
+    write(
+        "compose.yml",
+        "name: shop\nservices: {web: {image: 'e2e/preview:1', command: sleep 600, init: true}}",
+    );
+    assert!(in_ci("run -n pr-2 compose.yml", 1).stderr.contains("--project-name pr-2-shop"));
+    in_ci("run -n pr-2 --project-name pr-2-shop compose.yml", 0);
+
     in_ci("namespace rm pr-2 --yes", 0);
     assert_eq!(volumes(), Some(2));
 }

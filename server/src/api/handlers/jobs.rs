@@ -56,7 +56,7 @@ impl Handler for PutJobFile {
         secrets::check_exist(call.cluster, &jobs)?;
         super::ingress::check_routes(call, &jobs)?;
         let (state, submitted) = (call.cluster.snapshot(), namespaces::of_jobs(&jobs));
-        jobs.iter().try_for_each(|job| namespaces::check_allow_from(&state, call.caller, job, &submitted))?;
+        jobs.iter().try_for_each(|job| namespaces::check(&state, call.caller, job, &submitted))?;
         let mut items: Vec<PutItem> = Vec::new();
         for (number, job) in jobs.into_iter().enumerate() {
             let JobKey { namespace, name } = job.key.clone();
@@ -96,7 +96,7 @@ fn partial_failure(done: &[PutItem], name: &str, mut error: Error) -> Error {
 async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
     let Call { cluster, caller, .. } = call;
     let mut job = check_job(caller, put.job.0).await?;
-    namespaces::check_allow_from(&cluster.snapshot(), caller, &job, &put.namespaces)?;
+    namespaces::check(&cluster.snapshot(), caller, &job, &put.namespaces)?;
     super::ingress::check_routes(call, std::slice::from_ref(&job))?;
     let max = VERSION_MESSAGE_BYTES;
     if put.message.len() > max {

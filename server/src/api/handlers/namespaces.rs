@@ -1,4 +1,4 @@
-//! Checks the namespaces that a job names in `allow_from`.
+//! Checks the namespaces that a job names in `allow_from`, and the Docker names of a preview.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +14,62 @@ pub(super) fn of_jobs(jobs: &[Job]) -> BTreeSet<String> {
     jobs.iter().map(|job| job.key.namespace.clone()).collect()
 }
 
+pub(super) fn check(
+    state: &State,
+    caller: &Caller,
+    job: &Job,
+    submitted: &BTreeSet<String>,
+) -> Result<(), Error> {
+    check_docker_names(state, caller, job)?;
+    check_allow_from(state, caller, job, submitted)
+}
+
+/// Checks that a token with a scope such as `pr-*` takes only names that start with the job's namespace. Docker has
+/// one set of names per node, so a preview could otherwise keep production from starting there.
+fn check_docker_names(state: &State, caller: &Caller, job: &Job) -> Result<(), Error> {
+    let namespace = &job.key.namespace;
+    if !caller.is_scoped()
+        || caller.scopes.iter().any(|scope| scope.namespace == *namespace || scope.namespace == "*")
+    {
+        return Ok(());
+    }
+
+    let accepted =
+        state.jobs.get(&job.key).map(|record| docker_names(&record.current().job)).unwrap_or_default();
+    let is_own =
+        |name: &str| name.strip_prefix(namespace).is_some_and(|rest| rest.starts_with(['.', '_', '-']));
+    let Some(name) = docker_names(job).into_iter().find(|name| !is_own(name) && !accepted.contains(name))
+    else {
+        return Ok(());
+    };
+
+    let project = format!("{namespace}-{}", job.key.name);
+    Err(Error::refused(format!("job `{}` would take the Docker name {name}, which another namespace may need", job.key))
+        .hint(format!("start the name with `{namespace}-`; for a Compose file, pass `--project-name {project}` or `--stack {project}`")))
+}
+
+/// Returns the names of the volumes, networks and containers that a job creates.
+fn docker_names(job: &Job) -> BTreeSet<&str> {
+    let mut names = BTreeSet::new();
+    for group in job.groups.values() {
+        names.extend(
+            group
+                .volumes
+                .values()
+                .filter(|it| it.is_docker() && !it.docker.external)
+                .map(|it| it.source.name()),
+        );
+        names.extend(group.networks.values().filter(|it| !it.external).map(|it| it.name.as_str()));
+        names.extend(group.tasks.values().filter_map(|task| task.container()?.name.as_deref()));
+    }
+    names
+}
+
 /// Checks that each namespace in `allow_from` exists, is in `submitted`, or is named by a retained version of the job.
 ///
 /// # Errors
 /// `invalid`, with the closest namespace that the caller may see.
-pub(super) fn check_allow_from(
+fn check_allow_from(
     state: &State,
     caller: &Caller,
     job: &Job,

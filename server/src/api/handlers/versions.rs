@@ -159,7 +159,7 @@ impl Handler for PlanJob {
     async fn handle(self, call: Call<'_>) -> Result<Plan, Error> {
         let Call { cluster, caller, .. } = call;
         let mut job = check_job(caller, self.job.0).await?;
-        super::namespaces::check_allow_from(&cluster.snapshot(), caller, &job, &self.namespaces)?;
+        super::namespaces::check(&cluster.snapshot(), caller, &job, &self.namespaces)?;
         super::ingress::check_routes(call, std::slice::from_ref(&job))?;
 
         // A client plans before it builds an image, and needs the check even if the image does not exist yet.
