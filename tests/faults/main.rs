@@ -8,6 +8,7 @@
 mod chaos;
 mod clients;
 mod databases;
+mod laptop;
 mod matrix;
 mod measure;
 mod names;

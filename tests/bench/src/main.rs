@@ -5,6 +5,7 @@ mod alerts;
 mod consul;
 mod containers;
 mod history;
+mod images;
 mod ingress;
 mod names;
 mod nomad;
@@ -30,6 +31,7 @@ const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
     ("deployments", "Failed requests during deployments, compared with Nomad", nomad::deployments::run),
     ("restart", "Time to restart a crashed task", restart::run),
     ("containers", "Time to start containers, compared with Docker alone", containers::run),
+    ("images", "Deployment of a 500 MB image with `build`, compared with a registry", images::run),
     ("consul", "Time to register and deregister a service in Consul", consul::run),
     ("names", "Failed connections, speed and scale of service names, compared with HAProxy", names::run),
     ("ingress", "Speed and memory of HTTPS routes, compared with Traefik, Caddy and nginx", ingress::speed),

@@ -1,74 +1,168 @@
-use std::fs::write;
+//! Images travel from the user's Docker to the nodes, and between the nodes. Each of them has its own daemon.
 
-use serde_json::json;
-use support::cluster::Cluster;
+use std::fs;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use support::cluster::{Cluster, live};
+use support::command::CommandOutput;
 use support::docker::{DockerDaemon, Registry};
+use support::wait::until;
 
-const IMAGE: &str = "e2e/box:1";
+const BASE: &str = "e2e/box:1";
+const TIMEOUT: Duration = Duration::from_secs(100);
+const SETTINGS: &str = "resources: {cpu: 1m}\nupdate: {min_healthy_time: 200ms}\n";
 
-/// `run --build` builds a project's images locally. Without a registry, the job is pinned to this host; with
-/// one, any node can pull the images. Unchanged files cause no restart.
+struct World {
+    cluster: Cluster,
+    nodes: Vec<DockerDaemon>,
+}
+
+impl World {
+    /// The second node has the containerd image store.
+    fn start(nodes: usize) -> Self {
+        let start = |number| {
+            if number == 1 { DockerDaemon::start_with_containerd_store() } else { DockerDaemon::start(&[]) }
+        };
+        let nodes: Vec<DockerDaemon> = (0..nodes).map(start).collect();
+        let mut cluster = Cluster::start(0);
+        for docker in &nodes {
+            cluster.add_agent_with(&["--docker-socket", socket(docker)]);
+        }
+        cluster.wait_for_nodes(nodes.len());
+
+        fs::create_dir(cluster.dir().join("app")).expect("writable");
+        let world = Self { cluster, nodes };
+        world.write("Dockerfile", &format!("FROM {BASE}\nCOPY page /\nCMD exec sleep 1000\n"));
+        world.write("web.yml", &format!("name: web\nbuild: .\n{SETTINGS}"));
+        world.write("page", "first");
+        world
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.cluster.dir().join("app").join(name), text).expect("writable");
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str, code: i32) -> CommandOutput {
+        let output = self.cluster.run(&Vec::from_iter(line.split(' ')));
+        assert_eq!(output.code, code, "{line}: {output:?}");
+        output
+    }
+
+    fn page(&self) -> String {
+        self.run("exec web -- cat /page", 0).stdout
+    }
+
+    /// Returns the number of images in a node's store.
+    fn copies(&self, node: usize) -> usize {
+        let files =
+            fs::read_dir(self.cluster.agent_dir(node).join("images/default")).into_iter().flatten().flatten();
+        files.filter(|file| file.path().extension().is_some_and(|it| it == "json")).count()
+    }
+
+    fn wait_for_copies(&self, nodes: &[usize], total: usize) {
+        until(TIMEOUT, "the nodes have their copies", || {
+            let copies: Vec<usize> = nodes.iter().map(|node| self.copies(*node)).collect();
+            if copies.iter().sum::<usize>() >= total { Ok(()) } else { Err(format!("{copies:?}")) }
+        });
+    }
+
+    fn wait_healthy_on(&self, node: &str) {
+        let is_there = |status: &Value| {
+            status["healthy"] == 1 && live(status).any(|it| it["node_name"] == node && it["healthy"] == true)
+        };
+        self.cluster.wait_job_within(TIMEOUT, "web", "it has moved", is_there);
+    }
+}
+
+fn socket(docker: &DockerDaemon) -> &str {
+    docker.socket().to_str().expect("valid UTF-8")
+}
+
 #[test]
-fn run_build_builds_images_before_submitting() {
-    let docker = DockerDaemon::start(&[]);
-    let _netns = docker.enter();
-    docker.image(IMAGE, &json!({}));
-    let socket = docker.socket().to_str().expect("valid UTF-8");
-    let mut cluster = Cluster::start(0);
-    cluster.add_agent_with(&["--docker-socket", socket]);
-    cluster.wait_for_nodes(1);
-    let project_dir = cluster.dir().join("built");
-    std::fs::create_dir(&project_dir).expect("writable");
-    let put = |name: &str, text: &str| write(project_dir.join(name), text).expect("writable");
-    put(
-        "compose.yml",
-        "services:\n  web:\n    build: {context: ., args: [WORD=one]}\n    restart: always\n    stop_grace_period: 100ms\n    deploy: {update_config: {monitor: 500ms}}\n",
-    );
-    put(
-        "Dockerfile",
-        &format!(
-            "FROM {IMAGE}\nARG WORD\nCOPY . /site/\nRUN echo $WORD > /word\nCMD cat /word /site/*; exec sleep 1000\n"
-        ),
-    );
-    put(".dockerignore", "Dockerfile\ncompose.yml\nsecret\n");
-    put("page", "first\n");
-    put("secret", "hidden\n");
-    let run = |flags: &[&str]| {
-        let args = [&["run", "--docker-socket", socket][..], flags, &["built/compose.yml"]].concat();
-        cluster.run(&args)
-    };
-    let version = || cluster.status("built").expect("job status")["version"].clone();
+fn built_image_fails_over_and_rolls_back_without_its_builder() {
+    let laptop = DockerDaemon::start(&[]);
+    laptop.image(BASE, &json!({}));
+    let mut world = World::start(3);
+    let deploy = format!("run --docker-socket {} app/web.yml", socket(&laptop));
+    world.run("node cordon n1", 0);
+    world.run("node cordon n2", 0);
 
-    let refused = run(&[]);
-    assert!(refused.code == 2 && refused.stderr.contains("minijob run --build"), "{refused:?}");
-    let built = run(&["--build"]);
-    assert!(built.code == 0 && built.stdout.contains("pinned to n0"), "{built:?}");
-    assert_eq!(cluster.run(&["logs", "built"]).stdout, "one\nfirst\n");
-    assert_eq!(run(&["--build"]).code, 0);
-    assert_eq!(version(), 1, "unchanged files must not create a version");
-    put("page", "second\n");
-    let registry = Registry::start(&docker, false);
-    let pushed = run(&["--build", "--push", registry.addr()]);
-    assert!(pushed.code == 0 && pushed.stdout.contains("built and pushed"), "{pushed:?}");
-    assert_eq!(version(), 2);
-    let image = cluster.run(&["export", "built"]).stdout;
-    assert!(image.contains(&format!("{}/built-web:", registry.addr())), "{image}");
+    assert!(!world.run(&deploy, 0).stdout.contains("(0.1 MB sent)"));
+    assert!((0..3).map(|node| world.copies(node)).sum::<usize>() >= 2);
+    assert!(world.run(&deploy, 0).stdout.contains("the cluster already has"));
+    world.run(&deploy.replacen("run", "plan --exit-code", 1), 0);
 
-    put("Dockerfile", &format!("FROM {IMAGE}\nRUN echo no compiler >&2; exit 3\n"));
-    let broken = run(&["--build"]);
-    assert!(
-        broken.code == 1 && broken.stderr.contains("no compiler") && broken.stderr.contains("`web`"),
-        "{broken:?}"
-    );
-    assert_eq!(version(), 2, "nothing was submitted");
+    world.write("page", "second");
+    assert!(world.run(&deploy, 0).stdout.contains("(0.1 MB sent)"), "only the new layer is sent");
+    world.write("Dockerfile", &format!("FROM {BASE}\nRUN echo no compiler; exit 3\n"));
+    assert!(world.run(&deploy, 1).stderr.contains("no compiler"));
+    assert_eq!(world.cluster.status("web").expect("a job")["version"], 2);
 
-    let images = || {
-        let listed = docker.call("GET /images/json", &json!(null)).expect("Docker responds").to_string();
-        listed.matches("built-web:").count() - listed.matches("built-web:latest").count()
-    };
-    put("Dockerfile", &format!("FROM {IMAGE}\nCMD exec sleep 1000\n"));
-    assert_eq!((run(&["--build"]).code, images()), (0, 3), "a rollback needs the earlier images");
-    assert_eq!(cluster.run(&["stop", "--purge", "--wait", "built"]).code, 0);
-    let again = run(&["--build"]);
-    assert_eq!((again.code, images()), (0, 1), "{again:?}");
+    laptop.stop();
+    world.run("node uncordon n1", 0);
+    world.cluster.kill_node(0);
+    world.wait_healthy_on("n1");
+    assert_eq!(world.page(), "second");
+
+    world.wait_for_copies(&[1, 2], 4);
+    world.run("revert web", 0);
+    assert_eq!(world.page(), "first");
+}
+
+#[test]
+fn pulled_image_fails_over_without_its_registry() {
+    let mut world = World::start(3);
+    let registry = Registry::start(&world.nodes[0], false);
+    world.nodes[0].image(BASE, &json!({"Cmd": ["sleep", "1000"]}));
+    let (image, _) = registry.push(&world.nodes[0], BASE, "web:1");
+    world.write("web.yml", &format!("name: web\nimage: {image}\ndocker: {{pull: always}}\n{SETTINGS}"));
+    world.run("node cordon n1", 0);
+    world.run("node cordon n2", 0);
+    world.run("run app/web.yml", 0);
+    world.wait_for_copies(&[0, 1, 2], 2);
+
+    drop(registry);
+    let without_copy = if world.copies(1) == 0 { "n1" } else { "n2" };
+    world.run(&format!("node uncordon {without_copy}"), 0);
+    world.cluster.kill_node(0);
+    world.wait_healthy_on(without_copy);
+}
+
+#[test]
+fn built_image_belongs_to_its_namespace_and_a_lost_one_is_explained() {
+    let laptop = DockerDaemon::start_with_containerd_store();
+    laptop.image(BASE, &json!({}));
+    let world = World::start(1);
+    world.write("compose.yml", "name: web\nservices: {web: {build: ., init: true, restart: always}}");
+    let deploy = format!("run --docker-socket {} app/compose.yml", socket(&laptop));
+    world.run(&deploy, 0);
+    assert_eq!(world.page(), "first");
+
+    let exported = world.run("export web", 0).stdout;
+    let name =
+        exported.split([' ', '"', '\n']).find(|word| word.starts_with("minijob.internal/")).expect(&exported);
+    let loaded = world.nodes[0].call("GET /images/json", &Value::Null).expect("Docker responds");
+    let (tag, id) = (&loaded[0]["RepoTags"][0], &loaded[0]["Id"]);
+    for (number, (image, code)) in [(&json!(name), 1), (tag, 2), (id, 1)].into_iter().enumerate() {
+        let job = format!(
+            "name: thief\nimage: {image}\ndocker: {{pull: never}}\nrestart: {{attempts: 0}}\n{SETTINGS}"
+        );
+        world.write("thief.yml", &job);
+        world.run(&format!("run -n other{number} app/thief.yml"), code);
+    }
+
+    world.run("stop --wait web", 0);
+    let remove = format!("DELETE /images/{}", tag.as_str().expect("a tag"));
+    until(TIMEOUT, "Docker has removed the image", || world.nodes[0].call(&remove, &Value::Null));
+    fs::remove_dir_all(world.cluster.agent_dir(0).join("images")).expect("writable");
+    world.run("start --detach web", 0);
+    until(TIMEOUT, "`why` names the remedy", || {
+        let why = world.cluster.run(&["why", "web"]).stdout;
+        if why.contains("to build and upload it again") { Ok(()) } else { Err(why) }
+    });
+
+    world.run(&deploy, 0);
+    assert_eq!(world.page(), "first");
 }

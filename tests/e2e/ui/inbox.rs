@@ -97,13 +97,13 @@ fn go_from_a_chart_to_the_logs(browser: &Browser, cluster: &Cluster) {
     browser.wait_text("#job-title", "web");
     open(browser, cluster.addr(), "/ui/jobs/default/web/usage?range=1h");
     browser.wait("$('.chart .mark')");
+    browser.eval("$('.chart a').dispatchEvent(new MouseEvent('pointermove', {bubbles: true, clientX: 1}))");
+    browser.wait("$('.chart a').dataset.tip.endsWith('no data')");
     browser.eval("$('.chart .mark').dispatchEvent(new MouseEvent('click', {bubbles: true, clientX: 1}))");
     browser.wait_text("#why", "most memory on n0");
     browser.wait_text("#log", "first words");
     open(browser, cluster.addr(), "/ui/jobs/default/web/logs");
-    browser.fill("#log-filter", "FIRST w.*s");
+    browser.fill("#log-filter", "FIRST words");
     browser.press(ENTER);
-    browser.wait(
-        "$('.results')?.innerText.includes('first words') && !$('.results').innerText.includes('second')",
-    );
+    browser.wait("$('.results span:not(.context)')?.innerText.includes('first words')");
 }

@@ -4,6 +4,7 @@ mod failover;
 mod inbox;
 mod operations;
 mod roles;
+mod search;
 mod security;
 
 use support::browser::Browser;

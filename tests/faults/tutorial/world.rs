@@ -125,9 +125,13 @@ impl World {
 
 fn prepare(machine: &SystemdHost, outside: &Cluster, release: &Release) {
     let own = ["id_ed25519", "id_ed25519.pub", "pebble.crt"].map(|name| outside.net.dir().join(name));
-    let sources =
-        ["examples/tutorial/shop.py", "tests/faults/tutorial/images.sh", "target/peers/postgres-image.tar"]
-            .map(|it| repository().join(it));
+    let sources = [
+        "examples/tutorial/shop.py",
+        "tests/faults/tutorial/images.sh",
+        "tests/faults/tutorial/base-images.sh",
+        "target/peers/postgres-image.tar",
+    ]
+    .map(|it| repository().join(it));
     for file in own.iter().chain(&sources).chain([&release.file(".deb")]) {
         fs::copy(file, machine.path("/root").join(file.file_name().expect("a name"))).expect("writable");
     }

@@ -15,6 +15,7 @@ use crate::process::{is_alive, signal};
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Dockerd {
+    pub(super) has_containerd_store: bool,
     // Must be cleaned up before `namespaces`, whose destructor waits until all processes have exited.
     daemon: Mutex<Option<Child>>,
     pub(super) dir: PathBuf,
@@ -43,7 +44,7 @@ impl Dockerd {
         let namespaces = Namespaces::new(&dir, &group)?;
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let env = env.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
-        Ok(Self { daemon: Mutex::new(None), dir, group, flags, env, namespaces })
+        Ok(Self { has_containerd_store: false, daemon: Mutex::new(None), dir, group, flags, env, namespaces })
     }
 
     pub(super) fn socket(&self) -> PathBuf {
@@ -73,9 +74,13 @@ impl Dockerd {
     }
 
     fn spawn(&self) -> Result<Child, String> {
-        let mut command = self.namespaces.command("dockerd");
+        let (program, configuration) = match self.has_containerd_store {
+            true => (crate::paths::peer("dockerd-26"), r#"{"features": {"containerd-snapshotter": true}}"#),
+            false => ("dockerd".into(), "{}"),
+        };
+        let mut command = self.namespaces.command(&program);
         // Without an explicit configuration file, `dockerd` would read the host's.
-        std::fs::write(self.dir.join("conf.json"), "{}").map_err(|error| error.to_string())?;
+        std::fs::write(self.dir.join("conf.json"), configuration).map_err(|error| error.to_string())?;
         for (flag, name) in [
             ("--data-root", "data"),
             ("--exec-root", "exec"),

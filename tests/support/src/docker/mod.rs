@@ -60,6 +60,19 @@ impl DockerDaemon {
         Ok(docker)
     }
 
+    /// Starts a newer daemon with the containerd image store, which is the default since Docker 29.
+    ///
+    /// # Panics
+    /// If the daemon cannot be started.
+    #[must_use]
+    pub fn start_with_containerd_store() -> Self {
+        let mut dockerd = Dockerd::new(&[], &[]).expect("create the namespaces of a Docker daemon");
+        dockerd.has_containerd_store = true;
+        let docker = Self { socket: dockerd.socket(), dockerd };
+        docker.ensure_running();
+        docker
+    }
+
     /// Starts a daemon on a simulated host, given its network namespace file and its `/etc`.
     ///
     /// # Panics
