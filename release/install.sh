@@ -24,7 +24,9 @@ main() {
   location=${1:-$(dirname "$0")} prefix=${PREFIX:-/usr/local}
   case "$(uname -sm)" in
     "Linux x86_64" | "Linux aarch64") tarball=minijob-$version-linux-$(uname -m).tar.gz ;;
-    *) fail "minijob needs Linux on x86-64 or arm64, but this host has $(uname -sm)" ;;
+    "Darwin x86_64") tarball=minijob-$version-macos-x86_64.tar.gz ;;
+    "Darwin arm64") tarball=minijob-$version-macos-aarch64.tar.gz ;;
+    *) fail "minijob needs Linux or macOS on x86-64 or arm64, but this host has $(uname -sm)" ;;
   esac
   [ -n "${PREFIX:-}" ] || [ ! -e /usr/bin/minijob ] || fail "a package has installed /usr/bin/minijob; install the new package instead"
   # The binary is replaced by a rename, so it must be unpacked on the same file system.
@@ -34,7 +36,7 @@ main() {
 
   fetch SHA256SUMS
   fetch "$tarball"
-  (cd "$work" && sum=$(sha256sum "$tarball") && grep -qxF "$sum" SHA256SUMS) ||
+  (cd "$work" && sum=$(sha256sum "$tarball" 2>/dev/null || shasum -a 256 "$tarball") && grep -qxF "$sum" SHA256SUMS) ||
     fail "$tarball does not match its checksum in SHA256SUMS; nothing was installed"
   tar -xzf "$work/$tarball" -C "$work" --strip-components 1 --no-same-owner
   "$work/bin/minijob" version >/dev/null || fail "the binary does not run here; it needs glibc 2.17 or later"

@@ -26,6 +26,17 @@ jobs:
       - uses: actions/checkout@v4
       - run: .ci/oldest-rust
 
+  macos:
+    strategy:
+      matrix: {os: [macos-15, macos-15-intel]}
+    runs-on: ${{ matrix.os }}
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo build --locked -p minijob --no-default-features
+      - run: cargo test --locked -p images
+      # The template is checked in a child process, which starts differently on macOS.
+      - run: target/debug/minijob validate examples/web.yml examples/nginx.yml
+
   advisories:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
@@ -45,7 +56,7 @@ jobs:
           - instructions power-loss
           - soak
           - peers compose dependencies
-          - upgrade tutorial
+          - upgrade tutorial laptop
           - vm
           - vm-gate
           - release
@@ -57,7 +68,7 @@ jobs:
 
   release:
     if: github.ref_type == 'tag'
-    needs: [gate, oldest-rust]
+    needs: [gate, oldest-rust, macos]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
