@@ -5,39 +5,27 @@ on:
 
 # A removal must not overlap with a deployment of the same preview.
 concurrency: deploy-${{ github.event.number || 'prod' }}
-permissions: {contents: read, packages: write}
+permissions: {contents: read}
 env:
-  IMAGE: ghcr.io/example/shop:${{ github.sha }}
   PREVIEW: pr-${{ github.event.number }}
 
 jobs:
-  build:
-    if: github.event.action != 'closed' && !github.event.pull_request.head.repo.fork
-    runs-on: self-hosted
-    steps:
-      - uses: actions/checkout@v4
-      - run: printenv PASSWORD | docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
-        env: {PASSWORD: "${{ github.token }}"}
-      - run: docker build --tag "$IMAGE" . && docker push "$IMAGE"
-
   production:
     if: github.event_name == 'push'
-    needs: build
     runs-on: self-hosted
     environment: production
     env: {MINIJOB_TOKEN: "${{ secrets.MINIJOB_TOKEN }}"}
     steps:
       - uses: actions/checkout@v4
-      - run: minijob run -n prod --var host=shop.example.com --var image="$IMAGE" shop.yml
+      - run: minijob run -n prod --var host=shop.example.com shop.yml
 
   preview:
-    if: github.event_name == 'pull_request'
-    needs: build
+    if: github.event_name == 'pull_request' && github.event.action != 'closed' && !github.event.pull_request.head.repo.fork
     runs-on: self-hosted
     env: {MINIJOB_TOKEN: "${{ secrets.MINIJOB_TOKEN }}"}
     steps:
       - uses: actions/checkout@v4
-      - run: minijob run -n "$PREVIEW" --var host="$PREVIEW.preview.example.com" --var image="$IMAGE" shop.yml
+      - run: minijob run -n "$PREVIEW" --var host="$PREVIEW.preview.example.com" shop.yml
 
   remove-preview:
     if: github.event.action == 'closed' && !github.event.pull_request.head.repo.fork

@@ -4,22 +4,14 @@ workflow:
     - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
 
 variables:
-  IMAGE: $CI_REGISTRY_IMAGE:$CI_COMMIT_SHA
   PREVIEW: pr-$CI_MERGE_REQUEST_IID
-
-build:
-  stage: build
-  script:
-    - printenv CI_REGISTRY_PASSWORD | docker login "$CI_REGISTRY" --username "$CI_REGISTRY_USER" --password-stdin
-    - docker build --tag "$IMAGE" .
-    - docker push "$IMAGE"
 
 production:
   stage: deploy
   rules: [if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH]
   resource_group: production
   environment: production
-  script: minijob run -n prod --var host=shop.example.com --var image="$IMAGE" shop.yml
+  script: minijob run -n prod --var host=shop.example.com shop.yml
 
 preview:
   stage: deploy
@@ -29,7 +21,7 @@ preview:
     name: preview/$CI_MERGE_REQUEST_IID
     url: https://pr-$CI_MERGE_REQUEST_IID.preview.example.com
     on_stop: remove-preview
-  script: minijob run -n "$PREVIEW" --var host="$PREVIEW.preview.example.com" --var image="$IMAGE" shop.yml
+  script: minijob run -n "$PREVIEW" --var host="$PREVIEW.preview.example.com" shop.yml
 
 # GitLab runs this job when the merge request is merged or closed.
 remove-preview:

@@ -65,6 +65,7 @@ fn stored_types_and_messages_are_frozen() {
         root::<proto::catalog::Update>("catalog_update"),
         root::<proto::catalog::Change>("catalog_change"),
         root::<proto::search::LogSearch>("log_search"),
+        root::<proto::images::ImageKey>("image_key"),
         root::<proto::volumes::Pass>("volume_pass"),
         root::<network::control::Request>("network_request"),
         root::<network::control::Event>("network_event"),
