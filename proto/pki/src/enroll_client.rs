@@ -24,6 +24,8 @@ use crate::tls::{Connector, Credentials, ExpectedServer, Trust, TrustError, bind
 use crate::{purpose, seal};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// An agent enrolls with one server at a time, so an unreachable one must not hold up the others for long.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub struct Enrolled {
@@ -235,7 +237,14 @@ where
 }
 
 async fn dial(addr: &str, connector: &Connector) -> Result<TlsStream<TcpStream>, Error> {
-    connector.dial(addr).await.map_err(|error| connection_error(addr, &error))
+    let connect = async {
+        let addresses: Vec<_> = tokio::net::lookup_host(addr).await?.collect();
+        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&addresses[..])).await;
+        let stream = connected.map_err(std::io::Error::from)??;
+        stream.set_nodelay(true)?;
+        connector.connect(stream).await
+    };
+    connect.await.map_err(|error| connection_error(addr, &error))
 }
 
 /// Creates a gRPC client that uses only this connection, because a new connection would have a different

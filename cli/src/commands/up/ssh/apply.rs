@@ -88,7 +88,10 @@ pub(super) fn join(
         host.run_with_input(&with_warnings(&format!(r#"{up} --join-token "$(cat)""#)), token.as_bytes())?
     };
 
-    output.lines().for_each(|warning| progress.stderr.notice(&format!("{host}: {warning}")));
+    output
+        .lines()
+        .map(|line| line.trim_start_matches("minijob: "))
+        .for_each(|warning| progress.stderr.notice(&format!("{host}: {warning}")));
     Ok(())
 }
 
