@@ -57,9 +57,9 @@ pub(super) fn install(
     if let Some(warning) = output.lines().find(|line| line.contains("was not restarted")) {
         return Err(Error::refused(format!("{host}: {warning}")));
     }
-    if !step.joins {
+    if plan.is_formed {
         Cluster::wait(plan.first_server(), |cluster| {
-            cluster.unready_server().or_else(|| missing_node(cluster, host))
+            cluster.unready_server().or_else(|| missing_node(cluster, host).filter(|_| !step.joins))
         })?;
     }
     Ok(())

@@ -41,12 +41,11 @@ fn list<T: DeserializeOwned>(server: &Host, command: &str) -> Result<Vec<T>, Err
 }
 
 impl Cluster {
-    /// Returns the cluster of the first host that runs a server.
+    /// Returns the cluster of the first host that runs a server. A server that has lost its data counts last.
     pub(super) fn find(hosts: &[Host]) -> Result<Self, Error> {
-        let Some(server) = hosts.iter().find(|host| !host.fact("join").is_empty()) else {
-            return Ok(Self::default());
-        };
-        if server.run(&format!("if [ -e {CA_FILE} ]; then echo formed; fi"))?.is_empty() {
+        let servers = hosts.iter().filter(|host| !host.fact("join").is_empty());
+        let Some(server) = servers.min_by_key(|host| !host.has("ca")) else { return Ok(Self::default()) };
+        if !server.has("ca") {
             return Ok(Self { join: addresses(server.fact("join")), ..Self::default() });
         }
 

@@ -16,6 +16,7 @@ if program=$(command -v minijob); then
   echo "sha256=$(sha256sum <"$program" | cut -d ' ' -f 1)"
 fi
 
+[ -e /var/lib/minijob/server/ca.pem ] && echo ca=yes
 [ -e /etc/minijob/server.yml ] && echo "join=$(minijob server --print-config | sed -n 's/^join: \[\(.*\)\].*/\1/p' | tr -d '" ')"
 if [ -e /etc/minijob/agent.yml ]; then
   echo "servers=$(minijob agent --print-config | sed -n 's/^servers: \[\(.*\)\].*/\1/p' | tr -d '" ')"

@@ -125,7 +125,7 @@ fn confirm(args: &Args, plan: &Plan<'_>, cluster: &Cluster, has_context: bool) -
     let names = |is_selected: fn(&&Step<'_>) -> bool| {
         plan.steps.iter().filter(is_selected).map(|step| step.host.to_string()).collect::<Vec<_>>()
     };
-    let upgraded = names(|step| step.restarts && !step.joins);
+    let upgraded = names(|step| step.restarts);
 
     if let Some(problem) = cluster.unready_server().filter(|_| !upgraded.is_empty()) {
         let hint = "a restart could cost the quorum; start or remove that server first";
@@ -149,7 +149,7 @@ fn carry_out(
     progress: &mut Progress,
 ) -> Result<Cluster, Error> {
     offer_packages(args, plan, progress)?;
-    if plan.steps.iter().any(|step| step.restarts && !step.joins) {
+    if plan.is_formed && plan.steps.iter().any(|step| step.restarts) {
         apply::save_snapshot(plan.first_server(), progress)?;
     }
 

@@ -16,6 +16,8 @@ pub(super) struct Plan<'h> {
     pub(super) steps: Vec<Step<'h>>,
     /// The value of `--join`.
     pub(super) join: Vec<String>,
+    /// Whether the cluster exists already, so that a restart must preserve its quorum.
+    pub(super) is_formed: bool,
 }
 
 pub(super) struct Step<'h> {
@@ -114,7 +116,7 @@ impl<'h> Plan<'h> {
         };
         let mut steps: Vec<Step<'_>> = hosts.iter().zip(addresses).map(step).collect();
         steps.sort_by_key(|step| (!step.is_server, step.joins));
-        Self { steps, join }
+        Self { steps, join, is_formed: !cluster.servers.is_empty() }
     }
 
     pub(super) fn first_server(&self) -> &'h Host {
