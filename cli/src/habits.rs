@@ -48,7 +48,17 @@ const TIPS: &[(&[&str], &str)] = &[
 /// Replaces a familiar command by its equivalent. Other command lines are returned unchanged.
 #[must_use]
 pub fn translate(argv: Vec<OsString>) -> Vec<OsString> {
-    translate_tail(translate_command(translate_ls(argv)))
+    translate_detach(translate_tail(translate_command(translate_ls(argv))))
+}
+
+/// Removes `-d` from the commands that do not wait anyway.
+fn translate_detach(mut argv: Vec<OsString>) -> Vec<OsString> {
+    let words = crate::usage::words(&argv);
+    let command = next_positional(&words, 1).map(|at| words[at]);
+    if matches!(command, Some("stop" | "scale")) && !words.contains(&"--wait") {
+        argv.retain(|word| word != "-d" && word != "--detach");
+    }
+    argv
 }
 
 /// Replaces the subcommand `ls` by `list`. A job may still have the name `ls`.

@@ -39,11 +39,20 @@ The port is open on 127.0.0.1, for all users of this machine, until Ctrl-C.";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Job, service (shop/api) or allocation (db.1)
-    #[arg(value_name = "JOB[/SERVICE]")]
+    #[arg(value_name = "JOB[/SERVICE]", value_parser = parse_target)]
     target: String,
     /// Port under the service's name, after the local port if that differs
     #[arg(value_name = "[LOCAL:]PORT", value_parser = parse_ports)]
     ports: (u16, u16),
+}
+
+/// Also accepts a full service name, as `run` prints it.
+fn parse_target(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(match text.split('.').collect::<Vec<_>>()[..] {
+        [job, namespace, "internal"] => format!("{namespace}/{job}"),
+        [group, job, namespace, "internal"] => format!("{namespace}/{job}.{group}"),
+        _ => text.to_owned(),
+    })
 }
 
 fn parse_ports(text: &str) -> Result<(u16, u16), &'static str> {

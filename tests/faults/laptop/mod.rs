@@ -82,7 +82,7 @@ fn add_a_database(world: &World) {
     wait_for_page(world, "/order", "order 1");
 
     let rows = world.type_ok(
-        "minijob port-forward db 5432 >forward.log 2>&1 & trap 'kill $!' EXIT
+        "minijob port-forward db.default.internal 5432 >forward.log 2>&1 & trap 'kill $!' EXIT
         until [ -s forward.log ]; do sleep 1; done
         PGPASSWORD=s3cret psql -h 127.0.0.1 -U postgres -Atc 'select count(*) from orders'",
     );
@@ -124,9 +124,8 @@ fn site_from_a_dockerfile_survives_its_laptop_and_a_host() {
 
     let survivor = &world.hosts[2];
     until(LONG_TIMEOUT, "the copy is replaced", || {
-        let status =
-            survivor.run("minijob events --kind node_lost | grep -q lost && minijob status shop --json");
-        if status.code == 0 && status.json()["healthy"] == 2 { Ok(()) } else { Err(status.stdout) }
+        let status = survivor.run("minijob events --json | grep node_lost >&2 && minijob status shop --json");
+        if status.code == 0 && status.json()["healthy"] == 2 { Ok(()) } else { Err(format!("{status:?}")) }
     });
     survivor.run_ok("minijob rollback shop");
     wait_for_page(&world, "/", "first edition");
