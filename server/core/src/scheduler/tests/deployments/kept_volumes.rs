@@ -4,7 +4,7 @@ use proto::model::{Container, Order};
 
 use super::*;
 
-fn image(name: &str, ephemeral: bool) -> Job {
+pub(super) fn image(name: &str, ephemeral: bool) -> Job {
     with(web(name, 1), |group| {
         let program = Program::Container(Box::new(Container { ephemeral, ..Container::new(name) }));
         group.tasks.values_mut().for_each(|task| task.program = program.clone());
@@ -13,7 +13,7 @@ fn image(name: &str, ephemeral: bool) -> Job {
 }
 
 /// Returns a cluster with Docker in which version 2 runs the image `old`.
-fn running(nodes: u64) -> Cluster {
+pub(super) fn running(nodes: u64) -> Cluster {
     let mut cluster = Cluster::new(nodes, web("none", 0));
     for number in 0..nodes {
         let mut identity = crate::testing::node_identity(number);

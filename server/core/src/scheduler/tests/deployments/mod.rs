@@ -4,6 +4,7 @@ mod counts;
 mod crash_loops;
 mod failures;
 mod first;
+mod image_copies;
 mod kept_volumes;
 mod orders;
 mod renames;
