@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use flate2::Compression;
 use flate2::read::GzEncoder;
@@ -19,8 +20,7 @@ use crate::blob::{self, ImageConfig, Source};
 pub struct SavedImage {
     pub id: Digest,
     pub config: ImageConfig,
-    file: File,
-    blobs: BTreeMap<Digest, Extent>,
+    blobs: BTreeMap<Digest, (Arc<File>, Extent)>,
 }
 
 /// The position of a file in the archive.
@@ -39,7 +39,7 @@ struct Manifest {
 
 impl SavedImage {
     /// # Errors
-    /// If the file is not a complete archive of exactly one image.
+    /// If the file is not an archive of exactly one image. Layers may be missing.
     pub fn open(file: File) -> io::Result<Self> {
         let files = index(&file)?;
         let incomplete = || io::Error::other("the output of `docker save` is incomplete");
@@ -53,21 +53,33 @@ impl SavedImage {
 
         // The repetition of a layer may be a symbolic link, which the index omits.
         let layers = config.layers().iter().zip(manifest.layers.unwrap_or_default());
-        let mut blobs: BTreeMap<_, _> =
-            layers.filter_map(|(digest, path)| Some((digest.clone(), *files.get(&path)?))).collect();
-        if !config.layers().iter().all(|layer| blobs.contains_key(layer)) {
-            return Err(incomplete());
-        }
+        let layers = layers.filter_map(|(digest, path)| Some((digest.clone(), *files.get(&path)?)));
+        let extents = layers.chain([(id.clone(), find(&manifest.config)?)]);
 
-        blobs.insert(id.clone(), find(&manifest.config)?);
-        Ok(Self { id, config, file, blobs })
+        let file = Arc::new(file);
+        let blobs = extents.map(|(digest, extent)| (digest, (file.clone(), extent))).collect();
+        Ok(Self { id, config, blobs })
+    }
+
+    /// Returns the layers that the archive lacks. The containerd store does not download a layer that it has already
+    /// unpacked for another image, and cannot save it if that image has compressed it differently.
+    pub fn missing_layers(&self) -> impl Iterator<Item = &Digest> {
+        self.config.layers().iter().filter(|layer| !self.blobs.contains_key(layer))
+    }
+
+    pub fn take_missing_layers(&mut self, mut other: Self) {
+        let found: Vec<_> =
+            self.missing_layers().filter_map(|layer| other.blobs.remove_entry(layer)).collect();
+        self.blobs.extend(found);
     }
 }
 
 impl Source for SavedImage {
     fn open(&mut self, digest: &Digest) -> io::Result<Box<dyn Read + '_>> {
-        let extent = self.blobs.get(digest).ok_or_else(|| blob::unknown(digest))?;
-        let mut content = BufReader::new(extent.read(&self.file)?);
+        let missing =
+            || io::Error::other(format!("the output of `docker save` lacks the layer {digest:.19}"));
+        let (file, extent) = self.blobs.get(digest).ok_or_else(missing)?;
+        let mut content = BufReader::new(extent.read(file)?);
 
         // The containerd store keeps a layer as its registry has compressed it.
         let plain: Box<dyn Read> = match content.fill_buf()? {

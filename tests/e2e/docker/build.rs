@@ -51,7 +51,7 @@ impl World {
     }
 
     fn page(&self) -> String {
-        self.run("exec web -- cat /page", 0).stdout
+        self.run("exec web.web -- cat /page", 0).stdout
     }
 
     /// Returns the number of images in a node's store.
@@ -65,6 +65,13 @@ impl World {
         until(TIMEOUT, "the nodes have their copies", || {
             let copies: Vec<usize> = nodes.iter().map(|node| self.copies(*node)).collect();
             if copies.iter().sum::<usize>() >= total { Ok(()) } else { Err(format!("{copies:?}")) }
+        });
+    }
+
+    fn wait_for_remedy(&self, job: &str) {
+        until(TIMEOUT, "`why` names the remedy", || {
+            let why = self.cluster.run(&["why", job]).stdout;
+            if why.contains("to build and upload it again") { Ok(()) } else { Err(why) }
         });
     }
 
@@ -130,12 +137,52 @@ fn pulled_image_fails_over_without_its_registry() {
     world.wait_healthy_on(without_copy);
 }
 
+/// The containerd store cannot save a pulled layer that it already had from a loaded image. It also keeps an image that
+/// it could not unpack.
+#[test]
+fn containerd_store_yields_complete_copies_and_keeps_no_damaged_image() {
+    let mut world = World::start(2);
+    world.cluster.kill_node(0);
+    let netns = world.nodes[1].enter();
+    let network = fs::canonicalize("/proc/thread-self").expect("procfs").join("ns/net");
+    let laptop = DockerDaemon::start_on_host(&network, "/etc".as_ref());
+    let registry = Registry::start(&world.nodes[1], false);
+    drop(netns);
+
+    laptop.image(BASE, &json!({"Cmd": ["sleep", "1000"]}));
+    let (image, _) = registry.push(&laptop, BASE, "web:1");
+    let placement = format!("node: n1\ndocker: {{network: none}}\n{SETTINGS}");
+    world.write("built.yml", &format!("name: built\nnamespace: other\nbuild: .\n{placement}"));
+    let deploy = format!("run --docker-socket {} app/built.yml", socket(&laptop));
+    world.run(&deploy, 0);
+
+    world.run("stop --purge --wait other/built", 0);
+    let images = || world.nodes[1].call("GET /images/json", &Value::Null).expect("Docker responds");
+    let remove = format!("DELETE /images/{}", images()[0]["RepoTags"][0].as_str().expect("a tag"));
+    until(TIMEOUT, "Docker has removed the image", || world.nodes[1].call(&remove, &Value::Null));
+    let blobs = fs::read_dir(world.cluster.agent_dir(1).join("images/other")).expect("readable").flatten();
+    let largest = blobs.max_by_key(|blob| blob.metadata().expect("a file").len()).expect("a layer").path();
+    let mut damaged = fs::read(&largest).expect("readable");
+    damaged[100_000..101_000].fill(0);
+    fs::write(largest, damaged).expect("writable");
+
+    world.run(&format!("{deploy} --detach"), 0);
+    world.wait_for_remedy("other/built");
+    assert_eq!(images(), json!([]));
+    world.run(&deploy, 0);
+
+    world.cluster.start_agent_with(0, &["--docker-socket", socket(&world.nodes[0])]);
+    world.write("web.yml", &format!("name: web\nimage: {image}\n{placement}"));
+    world.run("run app/web.yml", 0);
+    world.wait_for_copies(&[0, 1], 2);
+}
+
 #[test]
 fn built_image_belongs_to_its_namespace_and_a_lost_one_is_explained() {
     let laptop = DockerDaemon::start_with_containerd_store();
     laptop.image(BASE, &json!({}));
     let world = World::start(1);
-    world.write("compose.yml", "name: web\nservices: {web: {build: ., init: true, restart: always}}");
+    world.write("compose.yml", "name: web\nservices: {web: {build: ., init: true, restart: always}, worker: {image: 'web-web:latest', init: true}}");
     let deploy = format!("run --docker-socket {} app/compose.yml", socket(&laptop));
     world.run(&deploy, 0);
     assert_eq!(world.page(), "first");
@@ -158,10 +205,7 @@ fn built_image_belongs_to_its_namespace_and_a_lost_one_is_explained() {
     until(TIMEOUT, "Docker has removed the image", || world.nodes[0].call(&remove, &Value::Null));
     fs::remove_dir_all(world.cluster.agent_dir(0).join("images")).expect("writable");
     world.run("start --detach web", 0);
-    until(TIMEOUT, "`why` names the remedy", || {
-        let why = world.cluster.run(&["why", "web"]).stdout;
-        if why.contains("to build and upload it again") { Ok(()) } else { Err(why) }
-    });
+    world.wait_for_remedy("web");
 
     world.run(&deploy, 0);
     assert_eq!(world.page(), "first");

@@ -69,9 +69,14 @@ impl Shared {
                 .run_until_cancelled(self.images.load_copy(client, &key, docker_architecture(platform)))
                 .await;
             loaded.ok_or(DockerError::Canceled)?.map_err(|error| {
-                let remedy = "to build and upload it again, use `minijob run` with the job's file";
+                let remedy = match error.kind() {
+                    std::io::ErrorKind::NotFound => {
+                        "; to build and upload it again, use `minijob run` with the job's file"
+                    }
+                    _ => "",
+                };
                 DockerError::Image(ImageError::Transient(format!(
-                    "cannot get the built image: {error}; {remedy}"
+                    "cannot get the built image: {error}{remedy}"
                 )))
             })
         };

@@ -35,24 +35,37 @@ pub(super) async fn run(
         (result, ()) = futures::future::join(serve(ops, request, link), forward_output) => result,
         () = forward_input => return aborted("the server disconnected"),
     };
-    let Err(error) = result else { return exec_end::Kind::Code(0) };
-
-    if error.kind() == io::ErrorKind::StorageFull {
-        ops.tasks
-            .conditions
-            .raise("image copies", Problem::one_time(format!("cannot keep a copy of an image: {error}")));
-    }
-    not_started(0, Error::refused(error.to_string()))
+    result
+        .map_or_else(|error| not_started(0, Error::refused(error.to_string())), |()| exec_end::Kind::Code(0))
 }
 
 async fn serve(ops: &TaskOps, request: &[u8], link: Link) -> io::Result<()> {
     let (images, daemon) =
         ops.driver().containers().images().ok_or_else(|| io::Error::other("the node runs no containers"))?;
 
+    let conditions = &ops.tasks.conditions;
     match proto::encoding::decode(request).map_err(io::Error::other)? {
-        ImageRequest::Receive { key, id } => images.receive(key, id, link).await,
+        ImageRequest::Receive { key, id } => {
+            let received = images.receive(key, id, link).await;
+            let full_disk =
+                received.as_ref().err().filter(|error| error.kind() == io::ErrorKind::StorageFull);
+            conditions.set(
+                "image copies",
+                full_disk.map(|error| Problem::one_time(format!("cannot keep a copy of an image: {error}"))),
+            );
+            received
+        }
         ImageRequest::Save(key) => {
-            images.save_copy(&daemon.client().await.map_err(io::Error::other)?, key).await
+            let saved = images.save_copy(&daemon.client().await.map_err(io::Error::other)?, key).await;
+            if let Some(error) = saved.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound)
+            {
+                // Every token can read a node's conditions, so this one does not name the image.
+                let message = format!(
+                    "cannot copy an image, so its failover needs its registry; the leader's log names it: {error}"
+                );
+                conditions.raise("image export", Problem::one_time(message));
+            }
+            saved
         }
         ImageRequest::Send(key) => {
             images

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bollard::Docker;
-use bollard::query_parameters::ImportImageOptions;
+use bollard::models::ImageInspect;
+use bollard::query_parameters::{ImportImageOptions, ListImagesOptions, RemoveImageOptions};
 use futures::{StreamExt as _, TryStreamExt as _};
 use images::{Link, SavedImage, Store, StoredSource};
 use parking_lot::Mutex;
-use proto::error::Error;
+use proto::error::{Error, Kind};
 use proto::images::{BUILT_PREFIX, Digest, ImageKey};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{mpsc, watch};
@@ -95,8 +96,16 @@ impl Images {
         .await
     }
 
-    /// Gives Docker the image under its [`copy_tag`], from the store or else from another node.
+    /// Gives Docker the image under its [`copy_tag`], from the store or else from another node. The error is `NotFound`
+    /// if no node has a copy.
     pub async fn load_copy(&self, client: &Docker, key: &ImageKey, architecture: &str) -> io::Result<()> {
+        // A canceled start must not leave an image that is half unpacked, or is not yet private to its namespace.
+        let (images, client, key, architecture) =
+            (self.clone(), client.clone(), key.clone(), architecture.to_owned());
+        tokio::spawn(async move { images.load_and_record(&client, &key, &architecture).await }).await?
+    }
+
+    async fn load_and_record(&self, client: &Docker, key: &ImageKey, architecture: &str) -> io::Result<()> {
         let wanted = self.want(key);
         let _turn = wanted.turn.lock().await;
         let tag = copy_tag(key);
@@ -130,7 +139,11 @@ impl Images {
         if !find(key.clone()).await?.as_ref().is_some_and(is_usable) {
             let peers = self.0.copies.peers.lock().clone();
             let peers = peers.ok_or_else(|| io::Error::other("the agent has no servers"))?;
-            peers.fetch(key, architecture).await.map_err(|error| io::Error::other(error.message))?;
+            peers.fetch(key, architecture).await.map_err(|error| {
+                let kind =
+                    if error.kind == Kind::NotFound { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
+                io::Error::new(kind, error.message)
+            })?;
         }
 
         let copy = find(key.clone()).await?.ok_or(io::ErrorKind::NotFound)?;
@@ -149,7 +162,16 @@ impl Images {
         if known > 0 && load_archive(client, copy.clone(), tag.to_owned(), known).await.is_ok() {
             return Ok(());
         }
-        load_archive(client, copy, tag.to_owned(), 0).await
+
+        let loaded = load_archive(client, copy, tag.to_owned(), 0).await;
+        if loaded.is_err() {
+            // The containerd store keeps an image that it could not unpack.
+            client
+                .remove_image(tag, Some(RemoveImageOptions { force: true, ..Default::default() }), None)
+                .await
+                .ok();
+        }
+        loaded
     }
 
     /// Returns the number of lower layers that Docker has from another version of the image.
@@ -168,18 +190,48 @@ impl Images {
         Ok(known)
     }
 
-    /// Copies an image from Docker to the store, if the namespace may run it on this node.
+    /// Copies an image from Docker to the store, if the namespace may run it on this node. Otherwise the error is `NotFound`.
     pub async fn save_copy(&self, client: &Docker, key: ImageKey) -> io::Result<()> {
         let found = match client.inspect_image(&copy_tag(&key)).await {
-            Err(_) => client.inspect_image(&key.reference).await.map_err(io::Error::other)?,
+            Err(_) => client
+                .inspect_image(&key.reference)
+                .await
+                .map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))?,
             Ok(found) => found,
         };
-        let docker_id = found.id.unwrap_or_default();
-        if !self.is_open_to(&docker_id, &key.namespace).await {
-            return Err(io::Error::other("the namespace has not pulled the image"));
+        if !self.is_open_to(found.id.as_deref().unwrap_or_default(), &key.namespace).await {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "the namespace has not pulled the image"));
         }
 
-        let needed = found.size.unwrap_or_default().unsigned_abs() * SAVE_SPACE_FACTOR;
+        let mut saved = self.export(client, &found).await?;
+        if saved.missing_layers().next().is_some() {
+            self.complete_from_other_images(client, &found, &mut saved).await?;
+        }
+
+        let id = key.built_id().unwrap_or_else(|| saved.id.clone());
+        self.in_store(move |store| store.add(&key, &id, &mut saved, |_| ())).await
+    }
+
+    async fn complete_from_other_images(
+        &self,
+        client: &Docker,
+        own: &ImageInspect,
+        saved: &mut SavedImage,
+    ) -> io::Result<()> {
+        for listed in client.list_images(None::<ListImagesOptions>).await.map_err(io::Error::other)? {
+            let Ok(other) = client.inspect_image(&listed.id).await else { continue };
+            let layers = other.root_fs.clone().and_then(|root| root.layers).unwrap_or_default();
+            let is_useful =
+                other.id != own.id && saved.missing_layers().any(|layer| layers.contains(&layer.to_string()));
+            if is_useful {
+                saved.take_missing_layers(self.export(client, &other).await?);
+            }
+        }
+        Ok(())
+    }
+
+    async fn export(&self, client: &Docker, image: &ImageInspect) -> io::Result<SavedImage> {
+        let needed = image.size.unwrap_or_default().unsigned_abs() * SAVE_SPACE_FACTOR;
         let space = self.space(client).await;
         if space.total > 0 && space.free < needed {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "Docker's disk is too full"));
@@ -187,19 +239,18 @@ impl Images {
 
         let mut file =
             tokio::fs::File::from_std(self.in_store(move |store| store.scratch_file(needed)).await?);
-        let mut parts = client.clone().with_timeout(ARCHIVE_TIMEOUT).export_image(&docker_id).boxed();
+        let mut parts = client
+            .clone()
+            .with_timeout(ARCHIVE_TIMEOUT)
+            .export_image(image.id.as_deref().unwrap_or_default())
+            .boxed();
         while let Some(part) = parts.next().await {
             file.write_all(&part.map_err(io::Error::other)?).await?;
         }
         file.flush().await?;
 
         let file = file.into_std().await;
-        self.in_store(move |store| {
-            let mut saved = SavedImage::open(file)?;
-            let id = key.built_id().unwrap_or_else(|| saved.id.clone());
-            store.add(&key, &id, &mut saved, |_| ())
-        })
-        .await
+        spawn_blocking(move || SavedImage::open(file)).await?
     }
 }
 
@@ -211,9 +262,8 @@ async fn load_archive(
 ) -> io::Result<()> {
     let (sender, parts) = mpsc::channel(2);
     let writer = io::BufWriter::with_capacity(ARCHIVE_PART_BYTES, ChannelWriter(sender));
-    let name = tag.clone();
     // After an error, the archive lacks its manifest, which Docker reports.
-    spawn_blocking(move || copy.write_archive(&name, skipped, writer));
+    spawn_blocking(move || copy.write_archive(&tag, skipped, writer));
 
     let client = client.clone().with_timeout(ARCHIVE_TIMEOUT);
     let options = ImportImageOptions { quiet: true, ..Default::default() };
@@ -223,11 +273,10 @@ async fn load_archive(
             io::Error::other(format!("Docker cannot load it: {}", super::ImageError::from(error)))
         })?;
 
-    // The containerd store reports a failure to unpack as ordinary output, and keeps the unusable image.
+    // The containerd store reports a failure to unpack as ordinary output.
     if let Some(failure) =
         events.into_iter().filter_map(|event| event.stream).find(|line| line.starts_with("Error"))
     {
-        client.remove_image(&tag, None::<bollard::query_parameters::RemoveImageOptions>, None).await.ok();
         return Err(io::Error::other(format!("Docker cannot load it: {}", failure.trim())));
     }
     Ok(())
