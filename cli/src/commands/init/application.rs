@@ -43,7 +43,7 @@ pub(super) fn write(route: Option<&str>) -> Result<(Vec<PathBuf>, Vec<String>), 
 
     let mut steps = Vec::new();
     if route.is_some() && port.is_none() {
-        steps.push(format!("# The Dockerfile has no EXPOSE, so check the port in {file}."));
+        steps.push(format!("# The Dockerfile exposes no port by its number, so check the port in {file}."));
     }
     if Path::new(".env").exists() {
         steps.push(format!("minijob secret import .env    # and list the names under `secrets` in {file}"));
@@ -68,16 +68,21 @@ fn job_file(name: &str, route: Option<&str>, exposed: Option<u16>, has_volume: b
     text + "# secrets: [DB_PASSWORD]               # from `minijob secret import .env`\n"
 }
 
-/// Returns the first port of the last `EXPOSE`, which usually belongs to the last stage.
+/// Returns the first port of the last `EXPOSE`, which usually belongs to the last stage. SSH and TLS are skipped.
 fn exposed_port(dockerfile: &str) -> Option<u16> {
-    arguments(dockerfile, "EXPOSE").filter_map(|port| port.trim_end_matches("/tcp").parse().ok()).last()
+    let plain_http = |word: &str| {
+        word.trim_end_matches("/tcp").parse().ok().filter(|port| ![22, 443, 8443].contains(port))
+    };
+    arguments(dockerfile, "EXPOSE").filter_map(|mut words| words.find_map(plain_http)).last()
 }
 
-/// Returns the first argument of each use of an instruction.
-fn arguments<'d>(dockerfile: &'d str, instruction: &str) -> impl Iterator<Item = &'d str> {
-    dockerfile.lines().map(str::split_whitespace).filter_map(move |mut words| {
-        words.next().filter(|word| word.eq_ignore_ascii_case(instruction)).and(words.next())
-    })
+/// Returns the arguments of each use of an instruction.
+fn arguments<'d>(
+    dockerfile: &'d str,
+    instruction: &str,
+) -> impl Iterator<Item = std::str::SplitWhitespace<'d>> {
+    let lines = dockerfile.lines().map(str::split_whitespace);
+    lines.filter_map(move |mut words| words.next()?.eq_ignore_ascii_case(instruction).then_some(words))
 }
 
 fn create(name: &str, text: &str) -> Result<PathBuf, Error> {
@@ -93,7 +98,7 @@ mod tests {
 
     #[test]
     fn job_has_the_port_of_the_last_stage_and_one_copy_with_a_volume() {
-        let port = exposed_port("FROM a\nEXPOSE 3000\nFROM b\n  expose 8000/tcp 9090\nEXPOSE 53/udp\n");
+        let port = exposed_port("FROM a\nEXPOSE 3000\nFROM b\n  expose 22 8000/tcp 9090\nEXPOSE 53/udp\n");
         assert_eq!(port, Some(8000));
 
         for (route, has_volume, count) in

@@ -22,8 +22,7 @@ use super::value::{Node, Value};
 use super::volumes::Source;
 
 /// The keys of a service that `docker stack deploy` accepts but does not use.
-const IGNORED: [&str; 19] = [
-    "build",
+const IGNORED: [&str; 18] = [
     "cgroup_parent",
     "cgroupns_mode",
     "container_name",
@@ -72,10 +71,8 @@ pub(super) fn prepare(project: &mut Project<'_>, root: &mut Node) {
         project.inform(Project::start(), text);
     }
     for (_, service) in super::load::root_entries(root, "services").into_iter().flatten() {
-        let builds = project.options.builds || service.get("image").is_none();
-        let is_ignored = |key: &str| IGNORED.contains(&key) && !(builds && key == "build");
         let Value::Map(entries) = &mut service.value else { continue };
-        for (key, _) in entries.extract_if(.., |(key, _)| is_ignored(&key.text)) {
+        for (key, _) in entries.extract_if(.., |(key, _)| IGNORED.contains(&key.text.as_str())) {
             project.inform(key.at, format!("`{}` is ignored, as in Swarm", key.text));
         }
     }

@@ -58,7 +58,7 @@ fn keys_that_swarm_ignores_have_no_effect() {
     assert_eq!(web(keys, ""), web("", ""));
     assert_eq!(
         convert(keys, "").notes.iter().filter(|it| it.text.contains("ignored, as in Swarm")).count(),
-        5
+        4
     );
 }
 

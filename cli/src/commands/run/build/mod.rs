@@ -6,7 +6,7 @@ mod upload;
 
 use proto::error::Error;
 use proto::images::ImageKey;
-use proto::model::{Build, Container, Job, Pull};
+use proto::model::{Build, Container, ImageName, Job, Pull};
 
 use crate::api_client::{Servers, read};
 use crate::config::docker_socket::DockerSocket;
@@ -38,7 +38,7 @@ pub async fn build_images(
                     (&other.build, &other.platform, &other.image)
                         == (&container.build, &container.platform, &container.image)
                 }
-                None => other.image == container.image,
+                None => ImageName::parse(&other.image) == ImageName::parse(&container.image),
             };
 
             let nodes = read::nodes(servers, None).await?.view.items;

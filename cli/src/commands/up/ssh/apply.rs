@@ -17,7 +17,7 @@ else
   install="dnf install -q -y" docker=/usr/bin/dockerd
 fi
 command -v nft >/dev/null || $install nftables >&2
-command -v dockerd >/dev/null || [ -S /var/run/docker.sock ] || { $install $docker >&2; systemctl enable --now docker; }"#;
+command -v dockerd >/dev/null || docker version >/dev/null 2>&1 || { $install $docker >&2; systemctl enable --now docker; }"#;
 
 pub(super) fn install_packages(host: &Host, progress: &mut Progress) -> Result<(), Error> {
     progress.text(&format!("{host}: installing packages"));

@@ -4,7 +4,7 @@ echo "system=$(uname -sm)"
 echo "name=$(uname -n)"
 echo "free_kb=$(df -Pk /usr/local /var/lib | awk 'NR > 1 {print $4}' | sort -n | head -n 1)"
 [ -d /run/systemd/system ] && echo systemd=yes
-{ command -v dockerd >/dev/null || [ -S /var/run/docker.sock ]; } && echo docker=yes
+{ command -v dockerd || timeout 10 docker version; } >/dev/null 2>&1 && echo docker=yes
 command -v nft >/dev/null && echo nft=yes
 
 # The bridges of Docker and libvirt lead to no other host.

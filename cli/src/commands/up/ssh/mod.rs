@@ -40,7 +40,7 @@ pub struct Args {
     #[arg(long)]
     ingress: bool,
     /// Contact address for Let's Encrypt
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_email)]
     email: Option<String>,
     /// Directory or URL of the release files [default: this binary if it fits a host, else the current directory]
     #[arg(long, value_name = "LOCATION")]
@@ -48,6 +48,12 @@ pub struct Args {
     /// Install Docker, upgrade hosts, and create another cluster without asking
     #[arg(long)]
     yes: bool,
+}
+
+/// The servers would refuse a wrong address only at the end.
+fn parse_email(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.trim_matches('@').contains('@') && !text.contains([' ', ',']);
+    is_valid.then(|| text.to_owned()).ok_or("write one address, such as ops@example.com")
 }
 
 /// The binaries by architecture.
@@ -67,7 +73,9 @@ pub(super) fn main(up: &super::Args, global: &Global) -> Result<Exit, Failure> {
     let differs = |host: &Host| is_ours(host) && binaries[architecture(host)].sha256 != host.fact("sha256");
     let plan = Plan::new(&hosts, &network::choose(&hosts, &cluster)?, &cluster, differs);
 
-    let steps: Vec<String> = plan.steps.iter().map(Step::describe).collect();
+    let mut steps: Vec<String> = plan.steps.iter().map(Step::describe).collect();
+    steps
+        .extend(args.ingress.then(|| "each of these hosts: serve routes on the ports 80 and 443".to_owned()));
     steps.iter().for_each(|step| progress.text(step));
     if up.dry_run {
         return progress.write_json(&json!({"changed": false, "steps": steps})).map(|()| Exit::SUCCESS);
@@ -175,10 +183,9 @@ fn carry_out(
     })
 }
 
-/// Only new hosts are offered packages, because Docker changes the firewall of a host that is in use.
 fn offer_packages(args: &Args, plan: &Plan<'_>, progress: &mut Progress) -> Result<(), Error> {
-    let new = plan.steps.iter().filter(|step| step.joins).map(|step| step.host);
-    let lacking: Vec<&Host> = new.filter(|host| !host.has("docker") || !host.has("nft")).collect();
+    let lacking: Vec<&Host> =
+        plan.steps.iter().filter(|step| step.lacks_packages()).map(|step| step.host).collect();
     if lacking.is_empty() {
         return Ok(());
     }

@@ -129,6 +129,11 @@ impl Step<'_> {
         self.installs || self.restarts || self.joins
     }
 
+    /// Only new hosts are offered packages, because Docker changes the firewall of a host that is in use.
+    pub(super) fn lacks_packages(&self) -> bool {
+        !self.host.has("servers") && (!self.host.has("docker") || !self.host.has("nft"))
+    }
+
     pub(super) fn describe(&self) -> String {
         let role = if self.is_server { "server" } else { "worker" };
         let action = match self {
@@ -137,7 +142,8 @@ impl Step<'_> {
             Self { joins: true, .. } => "start minijob".to_owned(),
             _ => "up to date".to_owned(),
         };
-        format!("{} ({role} {} at {}): {action}", self.host, self.host.name(), self.address)
+        let packages = if self.lacks_packages() { "; Docker or nftables is missing" } else { "" };
+        format!("{} ({role} {} at {}): {action}{packages}", self.host, self.host.name(), self.address)
     }
 }
 
