@@ -73,4 +73,13 @@ fn cluster_forms_behind_nat_that_leads_no_host_back_to_itself() {
     world.download_release(2);
     world.type_ok("minijob up --yes --ssh ops@203.0.113.1,ops@203.0.113.2,ops@203.0.113.3");
     assert!(!world.type_ok("minijob events --json").contains("node_lost"));
+
+    for host in &world.hosts[2..] {
+        host.run_ok("systemctl stop minijob-agent; systemctl stop minijob-server; pkill -9 ^minijob; rm -rf /etc/minijob /var/lib/minijob");
+    }
+    let output = world.type_ok(
+        "until [ $(minijob events --kind node_lost | grep -c 'node [cd] ') -ge 2 ]; do sleep 1; done
+        minijob up --yes --ssh ops@203.0.113.3,ops@203.0.113.4,ops@203.0.113.1",
+    );
+    assert!(output.matches("replace the lost node").count() == 2 && output.contains("3 servers and 4 nodes"));
 }

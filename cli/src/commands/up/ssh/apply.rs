@@ -84,7 +84,10 @@ pub(super) fn join(
         )?
     } else {
         Cluster::wait(plan.first_server(), |_| None)?;
-        let token = admin(plan.first_server(), "join-token create --quiet --uses 1 --ttl 10m")?;
+        let token = admin(
+            plan.first_server(),
+            &format!("join-token create --quiet --ttl 10m --node {}", quote(host.name())),
+        )?;
         host.run_with_input(&with_warnings(&format!(r#"{up} --join-token "$(cat)""#)), token.as_bytes())?
     };
 

@@ -65,6 +65,11 @@ impl Cluster {
         self.nodes.iter().find(|node| node.name == host.name())
     }
 
+    /// Like [`Self::node`], but not for a new host that only has the name of a node.
+    pub(super) fn own_node(&self, host: &Host) -> Option<&NodeView> {
+        self.node(host).filter(|_| host.is_configured())
+    }
+
     pub(super) fn is_up(&self, host: &Host) -> bool {
         self.node(host).is_some_and(|node| node.liveness == Liveness::Up)
     }

@@ -81,6 +81,10 @@ impl Host {
         self.facts.contains_key(fact)
     }
 
+    pub(super) fn is_configured(&self) -> bool {
+        self.has("servers") || self.has("join")
+    }
+
     pub(super) fn name(&self) -> &str {
         self.fact("name")
     }

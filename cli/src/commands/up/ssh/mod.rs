@@ -45,7 +45,7 @@ pub struct Args {
     /// Directory or URL of the release files [default: this binary if it fits a host, else the current directory]
     #[arg(long, value_name = "LOCATION")]
     release: Option<String>,
-    /// Install Docker, upgrade hosts, and create another cluster without asking
+    /// Install Docker, upgrade or replace hosts, and create another cluster without asking
     #[arg(long)]
     yes: bool,
 }
@@ -142,6 +142,12 @@ fn confirm(args: &Args, plan: &Plan<'_>, cluster: &Cluster, has_context: bool) -
     if !args.yes && !upgraded.is_empty() {
         prompt::confirm_plan("this upgrades these hosts, one at a time", upgraded)?;
     }
+    if !args.yes && plan.steps.iter().any(|step| step.replaces) {
+        prompt::confirm_plan(
+            "these hosts take the place of lost nodes, which must stay off",
+            names(|step| step.replaces),
+        )?;
+    }
     if !args.yes && cluster.join.is_empty() && has_context {
         let heading = "no listed host is in a cluster, so these would form a new one (to extend a cluster, also list one of its servers)";
         prompt::confirm_plan(heading, names(|_| true))?;
@@ -170,7 +176,11 @@ fn carry_out(
 
     let missing_server = |cluster: &Cluster| {
         let has_joined = |address: &&String| {
-            cluster.servers.iter().any(|server| server.address == **address && server.voter)
+            cluster.servers.iter().any(|server| {
+                server.address == **address
+                    && server.voter
+                    && (server.reachable || plan.steps.iter().all(|step| step.host.name() != server.name))
+            })
         };
         plan.join
             .iter()

@@ -36,7 +36,7 @@ pub(super) fn choose(hosts: &[Host], cluster: &Cluster) -> Result<Vec<IpAddr>, E
 }
 
 fn known_address(host: &Host, cluster: &Cluster) -> Option<IpAddr> {
-    let of_node = cluster.node(host).and_then(|node| node.address.trim_matches(['[', ']']).parse().ok());
+    let of_node = cluster.own_node(host).and_then(|node| node.address.trim_matches(['[', ']']).parse().ok());
     let is_planned =
         |address: &IpAddr| cluster.join.contains(&SocketAddr::new(*address, DEFAULT_PORT).to_string());
     of_node
@@ -59,7 +59,7 @@ fn check(hosts: &[Host], addresses: &[IpAddr], cluster: &Cluster) -> Result<Vec<
         return Ok(vec![format!("two hosts have the address {shared}")]);
     }
 
-    let is_new = |host| cluster.node(host).is_none();
+    let is_new = |host| cluster.own_node(host).is_none();
     let mut problems = Vec::new();
     for (from, own) in hosts.iter().zip(addresses) {
         let others = hosts

@@ -27,6 +27,8 @@ pub(super) struct Step<'h> {
     pub(super) installs: bool,
     pub(super) restarts: bool,
     pub(super) joins: bool,
+    /// The host is new, and has the name of a lost node.
+    pub(super) replaces: bool,
 }
 
 pub(super) fn architecture(host: &Host) -> &str {
@@ -36,7 +38,7 @@ pub(super) fn architecture(host: &Host) -> &str {
 /// Returns why a host cannot be set up.
 pub(super) fn obstacle(host: &Host, hosts: &[Host], cluster: &Cluster) -> Option<String> {
     let name = host.name();
-    let is_configured = host.has("servers") || host.has("join");
+    let is_configured = host.is_configured();
     let configured_servers =
         [cluster::addresses(host.fact("servers")), cluster::addresses(host.fact("join"))].concat();
     let is_at_node_address =
@@ -56,11 +58,9 @@ pub(super) fn obstacle(host: &Host, hosts: &[Host], cluster: &Cluster) -> Option
         )
     } else if is_configured && !is_member {
         "it belongs to another cluster, or no server of its cluster is listed".to_owned()
-    } else if !is_configured && cluster.node(host).is_some() {
-        format!(
-            "the cluster already has a node named {name}; rename the host, or see `minijob node replace --help`"
-        )
-    } else if cluster.node(host).is_some()
+    } else if !is_configured && cluster.is_up(host) {
+        format!("another node named {name} is up; rename the host with `hostnamectl set-hostname`")
+    } else if cluster.own_node(host).is_some()
         && host.destination.address.is_some_and(|address| !is_at_node_address(address))
     {
         "it has joined with another address, which `up` does not change".to_owned()
@@ -96,10 +96,18 @@ impl<'h> Plan<'h> {
         differs: impl Fn(&Host) -> bool,
     ) -> Self {
         let endpoint = |address: &IpAddr| SocketAddr::new(*address, DEFAULT_PORT).to_string();
-        let new = hosts.iter().zip(addresses).filter(|(host, _)| !host.has("servers") && !host.has("join"));
+        let new = hosts.iter().zip(addresses).filter(|(host, _)| !host.is_configured());
 
         let mut join = cluster.join.clone();
-        join.extend(new.map(|(_, address)| endpoint(address)).filter(|it| !cluster.join.contains(it)));
+        for (host, address) in new {
+            let replaced =
+                cluster.servers.iter().find(|server| server.name == host.name() && !server.reachable);
+            match replaced.and_then(|server| join.iter().position(|listed| *listed == server.address)) {
+                Some(index) => join[index] = endpoint(address),
+                None if !join.contains(&endpoint(address)) => join.push(endpoint(address)),
+                None => {}
+            }
+        }
         let reaches_three = join.len() >= SERVERS;
         join.truncate(cluster.join.len().max(if reaches_three { SERVERS } else { 1 }));
 
@@ -112,6 +120,7 @@ impl<'h> Plan<'h> {
                 installs,
                 restarts: host.has("servers") && (installs || host.has("runs_old_binary")),
                 joins: !cluster.is_up(host),
+                replaces: !host.is_configured() && cluster.node(host).is_some(),
             }
         };
         let mut steps: Vec<Step<'_>> = hosts.iter().zip(addresses).map(step).collect();
@@ -138,6 +147,7 @@ impl Step<'_> {
         let role = if self.is_server { "server" } else { "worker" };
         let action = match self {
             Self { restarts: true, .. } => format!("upgrade to this build of {VERSION}; tasks keep running"),
+            Self { replaces: true, .. } => "replace the lost node of that name".to_owned(),
             Self { installs: true, .. } => format!("install minijob {VERSION} and start it"),
             Self { joins: true, .. } => "start minijob".to_owned(),
             _ => "up to date".to_owned(),
