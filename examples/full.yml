@@ -213,6 +213,9 @@ networks:
     subnets:
       - {subnet: 172.29.0.0/24, gateway: 172.29.0.1, ip_range: 172.29.0.128/25, aux_addresses: {nas: 172.29.0.2}}
 image: nginx:1.25
+# Or build the image, with `build: .` or with:
+# build: {context: ., dockerfile: Dockerfile.prod, target: web, args: {VERSION: 3}, options: [--pull]}
+# `dockerfile_inline:` has the text of a Dockerfile in place of its name.
 services:
   - port: web
     name: pages

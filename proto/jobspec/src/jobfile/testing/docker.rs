@@ -48,6 +48,7 @@ pub(super) fn with_docker_settings(mut job: Job, bits: u8, text: &str) -> Job {
             (container.anonymous_volumes, container.ephemeral) =
                 (Vec::from_iter(bit(3).then(|| "/a".into())), bit(4));
             container.recreate = bit(2);
+            container.build = bit(1).then(|| Box::new(build(bit(2), bit(3))));
             let owner = bit(3).then_some(proto::model::FileOwner { uid: 1000, gid: 50 });
             task.files.iter_mut().for_each(|file| file.owner = owner);
             for secret in task.secrets.iter_mut().filter(|secret| secret.file.is_some()) {
@@ -75,4 +76,20 @@ pub(super) fn with_docker_settings(mut job: Job, bits: u8, text: &str) -> Job {
     super::mount_all_volumes(&mut job);
     let colocated = Job { colocate: bit(7), ..job.clone() };
     if crate::validate::validate(&colocated).is_ok() { colocated } else { job }
+}
+
+fn build(is_short: bool, is_inline: bool) -> proto::model::Build {
+    let short = proto::model::Build { context: "/srv/shop".into(), ..Default::default() };
+    if is_short {
+        return short;
+    }
+
+    proto::model::Build {
+        dockerfile: (!is_inline).then(|| "Dockerfile.prod".into()),
+        dockerfile_inline: is_inline.then(|| "FROM a\nRUN echo ${HOME}\n".into()),
+        target: Some("web".into()),
+        args: [("VERSION".into(), "3".into())].into(),
+        options: vec!["--ssh=default".into()],
+        ..short
+    }
 }
