@@ -1,11 +1,11 @@
-//! Reads the output of `docker save`.
+//! Reads an image from the output of `docker save`, or from the blobs of containerd.
 //!
-//! Its layout depends on Docker's version and image store, but it always has a `manifest.json`.
+//! The archive's layout depends on Docker's version and image store, but it always has a `manifest.json`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flate2::Compression;
@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 use crate::blob::{self, ImageConfig, Source};
 
-/// A tar file with one image.
+/// An image in open files.
 #[derive(Debug)]
 pub struct SavedImage {
     pub id: Digest,
@@ -37,7 +37,50 @@ struct Manifest {
     layers: Option<Vec<PathBuf>>,
 }
 
+/// An OCI index or manifest.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OciDocument {
+    manifests: Vec<Descriptor>,
+    config: Option<Descriptor>,
+    layers: Vec<Descriptor>,
+}
+
+#[derive(Deserialize)]
+struct Descriptor {
+    digest: Digest,
+}
+
 impl SavedImage {
+    /// Reads an image from a directory of OCI blobs. `root` is its index or manifest, and `layers` select its
+    /// platform. Unlike `docker save`, this also yields the rest of an image that has [missing layers](Self::missing_layers).
+    #[must_use]
+    pub fn from_blobs(dir: &Path, root: &Digest, layers: &[String]) -> Option<Self> {
+        let open = |digest: &Digest| {
+            let file = File::open(dir.join(digest.hex())).ok()?;
+            let whole = Extent { offset: 0, bytes: file.metadata().ok()?.len() };
+            Some((Arc::new(file), whole))
+        };
+        let read = |digest: &Digest| blob::read_json(open(digest)?.0).ok();
+        let document = |digest: &Digest| serde_json::from_slice::<OciDocument>(&read(digest)?).ok();
+
+        let index = document(root)?;
+        let candidates = index.manifests.iter().map(|manifest| &manifest.digest).chain([root]);
+        candidates.filter_map(document).find_map(|manifest| {
+            let id = manifest.config?.digest;
+            let config: ImageConfig = serde_json::from_slice(&read(&id)?).ok()?;
+            let is_wanted = config.layers().iter().map(Digest::to_string).eq(layers.iter().cloned());
+
+            let files = config
+                .layers()
+                .iter()
+                .zip(manifest.layers.iter().map(|layer| &layer.digest))
+                .chain([(&id, &id)]);
+            let blobs = files.filter_map(|(content, file)| Some((content.clone(), open(file)?))).collect();
+            is_wanted.then_some(Self { id, config, blobs })
+        })
+    }
+
     /// # Errors
     /// If the file is not an archive of exactly one image. Layers may be missing.
     pub fn open(file: File) -> io::Result<Self> {
@@ -76,8 +119,7 @@ impl SavedImage {
 
 impl Source for SavedImage {
     fn open(&mut self, digest: &Digest) -> io::Result<Box<dyn Read + '_>> {
-        let missing =
-            || io::Error::other(format!("the output of `docker save` lacks the layer {digest:.19}"));
+        let missing = || io::Error::other(format!("Docker cannot export the layer {digest:.19}"));
         let (file, extent) = self.blobs.get(digest).ok_or_else(missing)?;
         let mut content = BufReader::new(extent.read(file)?);
 

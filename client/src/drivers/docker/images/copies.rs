@@ -27,6 +27,10 @@ const ARCHIVE_PART_BYTES: usize = 256 << 10;
 /// Saving an image needs space for Docker's temporary files, the archive and the copy.
 const SAVE_SPACE_FACTOR: u64 = 3;
 
+/// The directories of the system's containerd, and of the one that Docker starts below its own directory.
+const CONTAINERD_ROOTS: [&str; 2] = ["/var/lib/containerd", "containerd/daemon"];
+const CONTAINERD_BLOBS: &str = "io.containerd.content.v1.content/blobs/sha256";
+
 /// The other nodes.
 #[async_trait]
 pub trait Peers: std::fmt::Debug + Send + Sync {
@@ -231,6 +235,10 @@ impl Images {
     }
 
     async fn export(&self, client: &Docker, image: &ImageInspect) -> io::Result<SavedImage> {
+        if let Some(saved) = read_from_containerd(client, image.clone()).await {
+            return Ok(saved);
+        }
+
         let needed = image.size.unwrap_or_default().unsigned_abs() * SAVE_SPACE_FACTOR;
         let space = self.space(client).await;
         if space.total > 0 && space.free < needed {
@@ -252,6 +260,16 @@ impl Images {
         let file = file.into_std().await;
         spawn_blocking(move || SavedImage::open(file)).await?
     }
+}
+
+/// Returns `None` with the classic image store, or if containerd's files are elsewhere.
+async fn read_from_containerd(client: &Docker, image: ImageInspect) -> Option<SavedImage> {
+    let docker_root = std::path::PathBuf::from(client.info().await.ok()?.docker_root_dir?);
+    let (id, layers) = (Digest::try_from(image.id?).ok()?, image.root_fs?.layers?);
+
+    let read =
+        move |root| SavedImage::from_blobs(&docker_root.join(root).join(CONTAINERD_BLOBS), &id, &layers);
+    spawn_blocking(move || CONTAINERD_ROOTS.into_iter().find_map(read)).await.ok()?
 }
 
 async fn load_archive(
