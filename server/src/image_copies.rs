@@ -21,7 +21,7 @@ const MAX_DOUBLINGS: u32 = 7;
 
 type Used = BTreeMap<ImageKey, ImageUse>;
 
-struct Keeper {
+struct Replicator {
     cluster: Cluster,
     hub: Hub,
     /// The number of failures of a step, and the time of its next attempt.
@@ -30,32 +30,33 @@ struct Keeper {
 }
 
 pub async fn run(cluster: Cluster, hub: Hub) {
-    let mut keeper = Keeper { cluster, hub, failures: BTreeMap::new(), unused_since: BTreeMap::new() };
+    let mut replicator =
+        Replicator { cluster, hub, failures: BTreeMap::new(), unused_since: BTreeMap::new() };
     let mut settled = None;
     let mut listed_at = Instant::now();
 
     loop {
         sleep(POLL_INTERVAL).await;
-        if keeper.cluster.leader_epoch().is_none() {
-            keeper.unused_since.clear();
+        if replicator.cluster.leader_epoch().is_none() {
+            replicator.unused_since.clear();
             continue;
         }
 
-        let state = keeper.cluster.snapshot();
+        let state = replicator.cluster.snapshot();
         let situation = (copies::used_images(&state), copies::docker_nodes(&state));
         if settled.as_ref() == Some(&situation) && listed_at.elapsed() < LIST_INTERVAL {
             continue;
         }
 
         listed_at = Instant::now();
-        let inventory = keeper.hub.image_inventory().await;
-        keeper.remove_unused(&inventory).await;
-        let has_acted = keeper.add_copies(&situation.0, &inventory).await;
+        let inventory = replicator.hub.image_inventory().await;
+        replicator.remove_unused(&inventory).await;
+        let has_acted = replicator.add_copies(&situation.0, &inventory).await;
         settled = (!has_acted).then_some(situation);
     }
 }
 
-impl Keeper {
+impl Replicator {
     async fn remove_unused(&mut self, inventory: &Inventory) {
         let used = copies::used_images(&self.cluster.snapshot());
         let unused =

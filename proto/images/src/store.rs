@@ -127,7 +127,7 @@ impl Store {
         Ok(())
     }
 
-    /// Creates a temporary file, if the store's disk has room for `bytes`.
+    /// Creates a temporary file, if the store's disk has space for `bytes`.
     pub fn scratch_file(&self, bytes: u64) -> io::Result<File> {
         create_dir(&self.dir)?;
         let file = tempfile::tempfile_in(&self.dir)?;
