@@ -89,7 +89,7 @@ pub(super) enum Reply {
     /// A page of the ingress itself. `None` if it is empty or has been sent.
     Own(Option<Bytes>),
     Forwarded {
-        body: Download,
+        body: Incoming,
         exchange: Box<Exchange>,
     },
     /// A forwarded response that can outlast its exchange with the copy.
@@ -98,12 +98,11 @@ pub(super) enum Reply {
         permits: Arc<Permits>,
         _peer: Arc<Peer>,
     },
-}
-
-/// The body of a copy's response, as the client gets it.
-pub(super) enum Download {
-    Plain(Incoming),
-    Compressed(Compressed),
+    /// A forwarded or buffered response that is compressed as the client reads it.
+    Compressed {
+        body: Compressed,
+        permits: Arc<Permits>,
+    },
 }
 
 /// The shares of a request in the limits of its client, its route and its job.
@@ -221,7 +220,7 @@ impl Body for Upload {
 
 impl Reply {
     /// Returns a forwarded response that the copy can finish before the client has read it.
-    pub(super) fn buffered(body: Download, exchange: Box<Exchange>, queue: Queue) -> Self {
+    pub(super) fn buffered(body: Incoming, exchange: Box<Exchange>, queue: Queue) -> Self {
         let (permits, peer) = (exchange.permits.clone(), exchange.peer.clone());
         let body = Buffered::read_ahead(Self::Forwarded { body, exchange }, queue);
         Self::Buffered { body, permits, _peer: peer }
@@ -232,7 +231,7 @@ impl Reply {
 /// Without a length, a hang cannot be distinguished from a stream.
 impl Drop for Reply {
     fn drop(&mut self) {
-        if let Self::Forwarded { body: Download::Plain(body), exchange } = self
+        if let Self::Forwarded { body, exchange } = self
             && body.size_hint().lower() > 0
             && let Some((route, copy)) = &exchange.source
         {
@@ -248,12 +247,10 @@ impl Body for Reply {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let (frame, permits) = match self.get_mut() {
             Self::Own(text) => return Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
-            Self::Forwarded { body: Download::Plain(body), exchange } => {
+            Self::Forwarded { body, exchange } => {
                 (Pin::new(body).poll_frame(context).map_err(io::Error::other), &exchange.permits)
             }
-            Self::Forwarded { body: Download::Compressed(body), exchange } => {
-                (body.poll_frame(context), &exchange.permits)
-            }
+            Self::Compressed { body, permits } => (body.poll_frame(context), &*permits),
             Self::Buffered { body, permits, .. } => (body.poll_part(context).map_ok(Frame::data), &*permits),
         };
         // hyper asks for the next frame only when the flow control window is open.
@@ -266,8 +263,8 @@ impl Body for Reply {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Own(text) => text.is_none(),
-            Self::Forwarded { body: Download::Plain(body), .. } => body.is_end_stream(),
-            Self::Forwarded { body: Download::Compressed(_), .. } => false,
+            Self::Forwarded { body, .. } => body.is_end_stream(),
+            Self::Compressed { .. } => false,
             Self::Buffered { body, .. } => body.has_ended(),
         }
     }
@@ -275,8 +272,8 @@ impl Body for Reply {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Own(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
-            Self::Forwarded { body: Download::Plain(body), .. } => body.size_hint(),
-            Self::Forwarded { body: Download::Compressed(_), .. } => SizeHint::default(),
+            Self::Forwarded { body, .. } => body.size_hint(),
+            Self::Compressed { .. } => SizeHint::default(),
             Self::Buffered { body, .. } => body.size_hint(),
         }
     }

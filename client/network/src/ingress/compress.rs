@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use hyper::body::{Body as _, Frame, Incoming};
+use hyper::body::{Body as _, Frame};
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 use pool::Permit;
@@ -15,6 +15,7 @@ use tower_http::CompressionLevel;
 use tower_http::compression::predicate::SizeAbove;
 use tower_http::compression::{Compression, CompressionBody};
 
+use super::body::Reply;
 use super::headers::tokens;
 
 /// Each encoder takes about 350 kB. Further responses are sent as they are.
@@ -25,7 +26,7 @@ const MIN_BYTES: u64 = 1024;
 const LEVEL: CompressionLevel = CompressionLevel::Precise(4);
 
 pub(super) struct Compressed {
-    body: Pin<Box<CompressionBody<Incoming>>>,
+    body: Pin<Box<CompressionBody<Reply>>>,
     _permit: Permit,
 }
 
@@ -36,7 +37,7 @@ impl Compressed {
 }
 
 /// Returns whether a response is text that has not been compressed yet, and is large enough.
-pub(super) fn is_worthwhile(response: &Response<Incoming>) -> bool {
+pub(super) fn is_worthwhile(response: &Response<Reply>) -> bool {
     let headers = response.headers();
     let content_type = tokens(headers, header::CONTENT_TYPE).next().unwrap_or_default();
     let media_type = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
@@ -53,7 +54,7 @@ pub(super) fn is_worthwhile(response: &Response<Incoming>) -> bool {
 
 /// Compresses a response if the `Accept-Encoding` of its request allows that.
 pub(super) async fn apply(
-    response: Response<Incoming>,
+    response: Response<Reply>,
     accepted: HeaderValue,
     permit: Permit,
 ) -> Response<Compressed> {

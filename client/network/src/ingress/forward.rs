@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use client_core::ingress::client::visitor_key;
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Body as _;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
@@ -11,7 +11,7 @@ use hyper::{Method, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use pool::Owner;
 
-use super::body::{Download, Exchange, Permits, Reply, Upload, UploadError};
+use super::body::{Exchange, Permits, Reply, Upload, UploadError};
 use super::buffer::Buffered;
 use super::connection::BUFFER_BYTES;
 use super::headers::{self, HeaderChanges, Origin, Protocol};
@@ -78,13 +78,14 @@ impl Ingress {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             // A small response fits into the buffers of the sockets, and gRPC needs its trailers.
             let is_small = response.size_hint().exact().is_some_and(|bytes| bytes <= PART_BYTES as u64);
-            let response = self.encode(response, encodings, &client).await;
-
-            if route.spec.buffer && protocol != Protocol::Http2 && !is_small {
+            let permits = exchange.permits.clone();
+            let response = if route.spec.buffer && protocol != Protocol::Http2 && !is_small {
                 let queue = self.spool.responses.queue(&route.job, &client);
-                return Ok(response.map(|body| Reply::buffered(body, exchange, queue)));
-            }
-            return Ok(response.map(|body| Reply::Forwarded { body, exchange }));
+                response.map(|body| Reply::buffered(body, exchange, queue))
+            } else {
+                response.map(|body| Reply::Forwarded { body, exchange })
+            };
+            return Ok(self.encode(response, encodings, &client, permits).await);
         }
 
         let upgrade = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
@@ -113,19 +114,22 @@ impl Ingress {
     }
 
     /// `encodings` are those that the client accepts, if the route has `compress`.
+    /// This step follows the buffer, so that no worker of the application waits for the encoder.
     async fn encode(
         &self,
-        response: Response<Incoming>,
+        response: Response<Reply>,
         encodings: Option<HeaderValue>,
         client: &Owner,
-    ) -> Response<Download> {
+        permits: Arc<Permits>,
+    ) -> Response<Reply> {
         if let Some(encodings) = encodings
             && compress::is_worthwhile(&response)
             && let Ok(permit) = self.compressions.try_acquire(client, 1)
         {
-            return Box::pin(compress::apply(response, encodings, permit)).await.map(Download::Compressed);
+            let response = Box::pin(compress::apply(response, encodings, permit)).await;
+            return response.map(|body| Reply::Compressed { body, permits });
         }
-        response.map(Download::Plain)
+        response
     }
 }
 
