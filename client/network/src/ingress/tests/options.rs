@@ -224,6 +224,30 @@ async fn copy_finishes_a_buffered_response_before_its_client_unless_the_space_is
 }
 
 #[tokio::test]
+async fn buffered_response_is_compressed_only_as_its_client_reads() {
+    let fixture = Fixture::with(|route| (route.buffer, route.compress) = (true, true)).await;
+    let space = &fixture.ingress.spool.responses.by_client;
+    // About 7 MiB, and 2 MiB when compressed.
+    let text = Vec::from_iter((0..1 << 20).map(|number: u32| number.to_string())).join(" ");
+    let response = format!(
+        "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {}\r\n\r\n{text}",
+        text.len()
+    );
+
+    let mut backend = fixture.backend().await;
+    let mut client = fixture.client(&request("GET /", "Accept-Encoding: gzip\r\n")).await;
+    read_header(&mut backend).await;
+    backend.write_all(response.as_bytes()).await.unwrap();
+    assert!(space.used() > 3, "only {} MiB are buffered", space.used());
+
+    read_header(&mut client).await;
+    let (mut body, mut received) = (Vec::new(), String::new());
+    client.read_to_end(&mut body).await.unwrap();
+    flate2::read::GzDecoder::new(&without_chunks(&body)[..]).read_to_string(&mut received).unwrap();
+    assert!(received == text);
+}
+
+#[tokio::test]
 async fn client_with_a_full_space_keeps_only_two_copies_waiting() {
     let fixture = Fixture::with(|route| route.buffer = true).await;
     let space = &fixture.ingress.spool.responses.by_client;
