@@ -53,8 +53,17 @@ impl Drop for Running {
     }
 }
 
+/// Starts over if a running agent renames a temporary file meanwhile.
 pub(super) fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp is installed").success());
+    until(DEFAULT_TIMEOUT, "the directory is copied", || {
+        let output = Command::new("cp").arg("-a").args([from, to]).output().expect("cp is installed");
+        if output.status.success() {
+            return Ok(());
+        }
+
+        std::fs::remove_dir_all(to).ok();
+        Err(format!("{output:?}"))
+    });
 }
 
 /// Waits until the output of a command contains `text`, and returns that output.

@@ -22,8 +22,12 @@ struct PlainServer {
 
 impl PlainServer {
     async fn start() -> Self {
+        Self::with_node_timeout(NODE_TIMEOUT).await
+    }
+
+    async fn with_node_timeout(node_timeout: Duration) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let fixture = Self { server: serve_at(dir.path()).await, dir };
+        let fixture = Self { server: serve_at(dir.path(), node_timeout).await, dir };
         // Wait for the first command, so that it does not interleave with those of the test.
         fixture.until("the server is the leader", |state| state.leader_epoch.is_some()).await;
         fixture
@@ -32,7 +36,7 @@ impl PlainServer {
     async fn restart(self) -> Self {
         let Self { dir, server } = self;
         server.stop().await;
-        let server = serve_at(dir.path()).await;
+        let server = serve_at(dir.path(), NODE_TIMEOUT).await;
         Self { dir, server }
     }
 
@@ -80,11 +84,11 @@ impl PlainServer {
     }
 }
 
-async fn serve_at(dir: &std::path::Path) -> Handle {
+async fn serve_at(dir: &std::path::Path, node_timeout: Duration) -> Handle {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let millis = Duration::from_millis;
     let timings = Timings { heartbeat: millis(50), election_min: millis(150), election_max: millis(300) };
-    let overrides = Overrides { heartbeat: Some(millis(100)), node_timeout: Some(NODE_TIMEOUT) };
+    let overrides = Overrides { heartbeat: Some(millis(100)), node_timeout: Some(node_timeout) };
     let config = Config { timings, overrides, ..Config::new(dir, "s1", listener) };
     let server = start(config).await.expect("the server starts");
     let mut epochs = server.cluster().leader_epochs();
@@ -307,7 +311,8 @@ async fn unplaced_allocations_are_placed_when_a_node_registers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_desired_set_is_sent_in_parts() {
-    let fixture = PlainServer::start().await;
+    // The agent's heartbeats share their threads with the work on the large job.
+    let fixture = PlainServer::with_node_timeout(Duration::from_secs(30)).await;
     let mut identity = node_identity(1);
     identity.capacity = proto::model::Resources { cpu_millis: 1_000_000, memory_bytes: 1 << 40 };
     let mut agent = Agent::register(&fixture.connector(), identity, vec![]).await.unwrap();

@@ -55,7 +55,8 @@ fn data_survives_crashes_and_changes() {
         host.snapshot("state", "start");
 
         for (step, starts) in [("crash", "2 2 2 2"), ("crash after a restart of the agent", "3 3 3 3")] {
-            assert_eq!(host.docker(&["exec", "the-db", "touch", "/tmp/die"]).code, 0);
+            // The container can exit before the command does, which kills the command.
+            assert_eq!(host.docker(&["exec", "--detach", "the-db", "touch", "/tmp/die"]).code, 0);
             host.expect("state/db", STARTS, starts);
             host.snapshot("state", step);
             host.restart_agent();
