@@ -128,9 +128,13 @@ fn next_for_failed_slot(
 /// Returns whether a service behaves like a batch job: it exited with code 0 and is being restarted because
 /// of that.
 fn looks_like_batch(record: &JobRecord, alloc: &Alloc) -> bool {
-    // A completed hook also exited with code 0, but is not restarted.
-    let restarts =
-        |task: &TaskStatus| matches!(task.phase, TaskPhase::Backoff(_)) || alloc.state == AllocState::Failed;
+    let restarts = |task: &TaskStatus| match task.phase {
+        TaskPhase::Backoff(_) => true,
+        // The advice must not disappear for the moment of each attempt.
+        TaskPhase::Starting | TaskPhase::Running => task.restart_attempt > 1 && !alloc.healthy,
+        // A completed hook also exited with code 0, but is not restarted.
+        _ => alloc.state == AllocState::Failed,
+    };
     let exited_ok =
         |task: &TaskStatus| task.last_exit.as_ref().is_some_and(|end| end.reason == ExitReason::Exit(0));
     record.spec(&alloc.group).is_some_and(|group| !group.kind.is_batch())
