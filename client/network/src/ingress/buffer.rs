@@ -80,14 +80,13 @@ impl fmt::Debug for Buffered {
 }
 
 /// Passes a body to its client through a queue. While the queue is full, the sender of the body waits for the client.
-/// That occupies a worker, so it fails for a client that already keeps other senders waiting.
+/// That occupies a worker, so it fails instead if the client has filled its space with other responses.
 async fn relay(
     mut body: impl Body<Data = Bytes, Error = io::Error> + Unpin,
     queue: &mut Queue,
     client: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let mut is_full = false;
-    let mut overflow = None;
     loop {
         tokio::select! {
             biased;
@@ -106,17 +105,17 @@ async fn relay(
                     continue;
                 }
 
-                let Err(error) = queue.push(&bytes).await else { continue };
-                is_full = true;
-                if error.kind() == io::ErrorKind::QuotaExceeded && overflow.is_none() {
-                    overflow = Some(queue.overflow()?);
+                match queue.push(&bytes).await {
+                    Ok(()) => {}
+                    Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => return Err(error),
+                    Err(_) => is_full = true,
                 }
             }
         }
     }
 
     // This frees the connection to the copy.
-    drop((body, overflow));
+    drop(body);
     while !queue.is_empty() {
         let Ok(slot) = client.reserve().await else { break };
         slot.send(Ok(queue.pop().await?));

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use pool::{Owner, Permit, Pool};
 use proto::ids::random_u64;
 use rustix::fs::{AtFlags, Mode, OFlags};
@@ -17,15 +16,11 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 pub(super) const PART_BYTES: usize = 32 << 10;
 /// The unit in which files count against the pools.
 const MIB: u64 = 1 << 20;
-/// The disk space of all uploads in MiB. A job gets half of it, and a client an eighth, which fits the largest body.
-const UPLOAD_CAPACITY: usize = 9 << 10;
-/// Responses have their own, smaller space, because a client can fill it without sending anything.
-const RESPONSE_CAPACITY: usize = 2 << 10;
+/// The disk space of each direction in MiB. A job gets half of it, and a client an eighth.
+const CAPACITY: usize = 9 << 10;
 const CLIENT_SHARES: usize = 8;
-/// The disk space of one response in MiB. Two large downloads leave their client enough space for pages.
-const RESPONSE_MAX: usize = 96;
-/// The responses of one client that may keep a copy waiting. Of gunicorn's usual three workers, one stays free.
-const OVERFLOWS_PER_CLIENT: usize = 2;
+/// The disk space of one body in MiB, as in nginx. It leaves its client space for pages.
+const BODY_MAX: usize = 1 << 10;
 /// The files leave this percentage of the disk free, up to [`MAX_RESERVE`], because the node's volumes may be on it too.
 const RESERVE_PERCENT: u64 = 10;
 const MAX_RESERVE: u64 = 10 << 30;
@@ -43,10 +38,6 @@ pub(super) struct Space {
     directory: OwnedFd,
     pub(super) by_job: Pool,
     pub(super) by_client: Pool,
-    /// The disk space of one body in MiB.
-    body_max: usize,
-    /// The client of each body that has outgrown that client's space.
-    overflows: Mutex<Vec<Owner>>,
 }
 
 /// The bytes of one body that have been received, but not passed on.
@@ -63,21 +54,6 @@ pub(super) struct Queue {
     permits: Vec<[Permit; 2]>,
 }
 
-/// Allows a body to keep its sender waiting for the client.
-pub(super) struct Overflow {
-    space: Arc<Space>,
-    client: Owner,
-}
-
-impl Drop for Overflow {
-    fn drop(&mut self) {
-        let mut overflows = self.space.overflows.lock();
-        if let Some(index) = overflows.iter().position(|client| *client == self.client) {
-            overflows.swap_remove(index);
-        }
-    }
-}
-
 impl Spool {
     /// Creates the directory, and opens it for a process that is about to drop root. Its parent must be private.
     pub fn open(path: &Path) -> io::Result<Self> {
@@ -87,19 +63,13 @@ impl Spool {
 
         let uploads = Space {
             directory: directory.try_clone()?,
-            body_max: UPLOAD_CAPACITY,
-            overflows: Mutex::default(),
-            by_job: Pool::new("MiB of buffered uploads", UPLOAD_CAPACITY),
-            by_client: Pool::new("MiB of buffered uploads by client", UPLOAD_CAPACITY)
-                .with_shares(CLIENT_SHARES),
+            by_job: Pool::new("MiB of buffered uploads", CAPACITY),
+            by_client: Pool::new("MiB of buffered uploads by client", CAPACITY).with_shares(CLIENT_SHARES),
         };
         let responses = Space {
             directory,
-            body_max: RESPONSE_MAX,
-            overflows: Mutex::default(),
-            by_job: Pool::new("MiB of buffered responses", RESPONSE_CAPACITY),
-            by_client: Pool::new("MiB of buffered responses by client", RESPONSE_CAPACITY)
-                .with_shares(CLIENT_SHARES),
+            by_job: Pool::new("MiB of buffered responses", CAPACITY),
+            by_client: Pool::new("MiB of buffered responses by client", CAPACITY).with_shares(CLIENT_SHARES),
         };
         Ok(Self { uploads: Arc::new(uploads), responses: Arc::new(responses) })
     }
@@ -137,34 +107,24 @@ impl Queue {
         self.len() == 0
     }
 
-    /// Fails if the client already has its maximum of overflows.
-    pub(super) fn overflow(&self) -> io::Result<Overflow> {
-        let mut overflows = self.space.overflows.lock();
-        if overflows.iter().filter(|client| **client == self.client).count() >= OVERFLOWS_PER_CLIENT {
-            return Err(io::Error::other("the client has too many unread responses"));
-        }
-
-        overflows.push(self.client.clone());
-        Ok(Overflow { space: self.space.clone(), client: self.client.clone() })
-    }
-
     /// Takes another MiB from the client's share.
     fn charge_client(&self) -> io::Result<Permit> {
-        if self.permits.len() >= self.space.body_max {
-            return Err(io::ErrorKind::QuotaExceeded.into());
+        if self.permits.len() >= BODY_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
         }
 
         self.space.by_client.try_acquire(&self.client, 1).map_err(|exhausted| {
-            let is_own_use = exhausted.held >= self.space.body_max;
-            io::Error::new(
-                if is_own_use { io::ErrorKind::QuotaExceeded } else { io::ErrorKind::Other },
-                exhausted,
-            )
+            let kind = if is_crowded_out(self.permits.len(), exhausted.held) {
+                io::ErrorKind::QuotaExceeded
+            } else {
+                io::ErrorKind::Other
+            };
+            io::Error::new(kind, exhausted)
         })
     }
 
     /// Appends bytes. If the disk does not take them, this fails, but they stay queued in memory.
-    /// The error is `QuotaExceeded` if the cause is this client, and not the disk or other clients.
+    /// The error is `QuotaExceeded` if the client's other bodies have taken the space.
     pub(super) async fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.tail.extend_from_slice(bytes);
         if self.tail.len() < PART_BYTES {
@@ -209,6 +169,11 @@ impl Queue {
         }
         Ok(part.into())
     }
+}
+
+/// Returns whether a client's other bodies have most of its share, in MiB. Of a full share, at most one body is exempt.
+const fn is_crowded_out(of_body: usize, of_client: usize) -> bool {
+    of_client.saturating_sub(of_body) >= CAPACITY / CLIENT_SHARES / 2
 }
 
 fn check_free_space(directory: &OwnedFd) -> io::Result<()> {

@@ -195,13 +195,13 @@ async fn buffered_body_reaches_the_copy_only_when_it_is_complete() {
 #[tokio::test]
 async fn copy_finishes_a_buffered_response_before_its_client_unless_the_space_is_full() {
     let fixture = Fixture::with(|route| route.buffer = true).await;
-    let space = &fixture.ingress.spool.responses.by_client;
+    let space = &fixture.ingress.spool.responses.by_job;
     let body: Vec<u8> = (0..3 << 20).map(|index| (index % 251) as u8).collect();
     let response =
         [format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(), &body].concat();
 
     for free_mib in [0, 1, 4] {
-        let owner = pool::Owner::Address([192, 0, 2, 1].into());
+        let owner = pool::Owner::Job(JobKey::new("default", "shop"));
         let mut taken = Vec::from_iter(std::iter::from_fn(|| space.try_acquire(&owner, 1).ok()));
         taken.truncate(taken.len() - free_mib);
 
@@ -248,31 +248,25 @@ async fn buffered_response_is_compressed_only_as_its_client_reads() {
 }
 
 #[tokio::test]
-async fn client_with_a_full_space_keeps_only_two_copies_waiting() {
+async fn client_with_a_full_space_keeps_no_copy_waiting() {
     let fixture = Fixture::with(|route| route.buffer = true).await;
     let space = &fixture.ingress.spool.responses.by_client;
     let owner = pool::Owner::Address([192, 0, 2, 1].into());
-    let _taken = Vec::from_iter(std::iter::from_fn(|| space.try_acquire(&owner, 1).ok()));
+    let mut taken = Vec::from_iter(std::iter::from_fn(|| space.try_acquire(&owner, 1).ok()));
     let length = 3 << 20;
     let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{}", "x".repeat(length));
 
-    // The second round shows that finished responses no longer count.
-    for _ in 0..2 {
-        let mut clients = Vec::new();
-        for waits in [true, true, false] {
-            let mut backend = fixture.backend().await;
-            clients.push((fixture.client(GET).await, waits));
-            read_header(&mut backend).await;
-            let response = response.clone();
-            let sent = tokio::spawn(async move { backend.write_all(response.as_bytes()).await });
+    for has_space in [false, true] {
+        let mut backend = fixture.backend().await;
+        let mut client = fixture.client(GET).await;
+        read_header(&mut backend).await;
+        let sent = timeout(30 * SECOND, backend.write_all(response.as_bytes()))
+            .await
+            .expect("the copy does not wait");
 
-            assert_eq!(timeout(if waits { SECOND / 2 } else { 30 * SECOND }, sent).await.is_err(), waits);
-        }
-
-        for (mut client, has_waited) in clients {
-            let received = client.read_to_end(&mut Vec::new()).await.unwrap();
-            assert_eq!(received > length, has_waited);
-        }
+        let received = client.read_to_end(&mut Vec::new()).await.unwrap();
+        assert_eq!((sent.is_ok(), received > length), (has_space, has_space));
+        taken.clear();
     }
 }
 
