@@ -7,11 +7,13 @@
 //! A [`Store`] takes the blobs that it lacks from a [`Source`]: a [`SavedImage`], or a [`Link`] to another host.
 
 mod blob;
+mod programs;
 mod saved;
 mod store;
 mod transfer;
 
 pub use blob::{ImageConfig, Source, digest_of};
+pub use programs::foreign_architecture;
 pub use saved::SavedImage;
 pub use store::{Store, StoredSource};
 pub use transfer::Link;

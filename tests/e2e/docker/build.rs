@@ -105,6 +105,14 @@ fn built_image_fails_over_and_rolls_back_without_its_builder() {
     assert!(world.run(&deploy, 0).stdout.contains("(0.1 MB sent)"), "only the new layer is sent");
     world.write("Dockerfile", &format!("FROM {BASE}\nRUN echo no compiler; exit 3\n"));
     assert!(world.run(&deploy, 1).stderr.contains("no compiler"));
+
+    // Docker labels this image with the requested platform.
+    let mut program = fs::read("/bin/true").expect("readable");
+    program[18] = if cfg!(target_arch = "x86_64") { 183 } else { 62 };
+    let path = world.cluster.dir().join("app/foreign");
+    proto::fs::write_atomic(&path, &program, 0o755).expect("writable");
+    world.write("Dockerfile", "FROM scratch\nCOPY foreign /\n");
+    assert!(world.run(&deploy, 1).stderr.contains("but the nodes need linux/"));
     assert_eq!(world.cluster.status("web").expect("a job")["version"], 2);
 
     laptop.stop();

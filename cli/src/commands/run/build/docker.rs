@@ -42,15 +42,19 @@ pub(super) async fn build(
     // A tag that stays only takes disk space.
     socket.command().args(["rmi", &unique]).output().await.ok();
 
-    let image = saved?;
-    let built_for = &image.config.architecture;
-    if built_for != docker_architecture(platform) {
+    let mut image = saved?;
+    let (expected, layers) = (docker_architecture(platform), image.config.layers().to_vec());
+    // The upload reports an unreadable layer, unless the cluster already has it.
+    let foreign = images::foreign_architecture(&mut image, &layers, expected).unwrap_or_default();
+
+    let built_for = foreign.unwrap_or(&image.config.architecture);
+    if built_for != expected {
         return Err(Error::refused(format!(
             "Docker has built {} for {built_for}, but the nodes need {platform}",
             build.context
         ))
         .hint(
-            "use a base image for that platform, and install Docker's buildx plugin; nothing was submitted",
+            "use a base image for that platform, without `FROM --platform`, and install Docker's buildx plugin; nothing was submitted",
         ));
     }
     Ok(image)
