@@ -36,6 +36,7 @@ use crate::global::Global;
 use crate::output::Stderr;
 use failure::{CallError, Round, classify, root_cause, unknown_outcome};
 use pinned_ca::PinnedCa;
+use ssh_tunnel::Tunnel;
 use token::Token;
 
 /// A server that is up accepts a connection within one round trip.
@@ -80,7 +81,7 @@ pub async fn pause_for_outage(is_reported: &mut bool, stderr: Stderr, notice: &s
 pub struct Servers {
     addresses: Vec<Address>,
     /// The local end of each address that leads through SSH.
-    tunnels: Vec<tokio::sync::OnceCell<std::net::SocketAddr>>,
+    tunnels: Vec<tokio::sync::OnceCell<Tunnel>>,
     token: Option<Token>,
     /// The CA against which TLS connections are verified.
     trust: Option<Credentials>,
@@ -190,7 +191,7 @@ impl Servers {
     #[must_use]
     pub fn tunnel_url(&self) -> Option<String> {
         let index = *self.order().first()?;
-        Some(self.addresses[index].through(*self.tunnels[index].get()?).url())
+        Some(self.addresses[index].through(self.tunnels[index].get()?.address).url())
     }
 
     /// Builds the client. It uses TLS if the token names a CA, or if a CA file is given or is found
@@ -328,7 +329,11 @@ impl Servers {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let client = self.client(index).await.map_err(|error| CallError::Unreachable(root_cause(&*error)))?;
+        let client = self.client(index).await.map_err(|error| {
+            let of_ssh = self.tunnels[index].get().and_then(Tunnel::take_failure);
+            CallError::Unreachable(of_ssh.unwrap_or_else(|| root_cause(&*error)))
+        })?;
+
         let limit = REQUEST_TIMEOUT + wait;
         let result = match tokio::time::timeout(limit, call(client)).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
@@ -351,7 +356,7 @@ impl Servers {
         let (mut address, mut connect_timeout) = (self.addresses[index].clone(), CONNECT_TIMEOUT);
         if let Some(host) = address.ssh() {
             let open = || ssh_tunnel::open(host.to_owned(), address.host_and_port());
-            address = address.through(*self.tunnels[index].get_or_try_init(open).await?);
+            address = address.through(self.tunnels[index].get_or_try_init(open).await?.address);
             connect_timeout = SSH_CONNECT_TIMEOUT;
         }
 
