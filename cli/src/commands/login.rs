@@ -70,8 +70,12 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let first = servers.addresses()[0].host_and_port();
         let (host, _) = first.rsplit_once(':').unwrap_or_default();
         let name = args.name.clone().unwrap_or_else(|| names::suggest_name(&format!("{}-{host}", own.name)));
+        let is_known = contexts::load()?.by_name.contains_key(&name);
         contexts::save_login(&name, &addresses, &token, ca)?;
 
+        if is_known {
+            stderr.notice(&format!("replaced the token of context {name}"));
+        }
         if global.token.as_deref().is_some_and(|other| !other.is_empty()) {
             stderr.notice("warning: MINIJOB_TOKEN is set, and overrides the context");
         }
