@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use proto::error::{Error, io_message};
+use proto::catalog::REPLICAS_SUFFIX;
+use proto::error::{Error, Kind, io_message};
 use proto::wire::v1::{self, exec_input, exec_output};
 use rustix::net::sockopt::set_socket_linger;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -30,6 +31,7 @@ Examples:
   minijob port-forward db 5432           Then run `psql -h localhost`
   minijob port-forward prod/db 15432:5432
   minijob port-forward shop/admin 0:80   Choose a free local port
+  minijob port-forward db-replicas 5432  Reach a replica
   minijob port-forward db.1 5432         Reach one copy, whatever its health
 
 Each new connection goes to a healthy copy, or to the primary of a database.
@@ -55,6 +57,16 @@ fn parse_target(text: &str) -> Result<String, std::convert::Infallible> {
     })
 }
 
+/// Reads the service names `db-replicas` and `db-1`. Returns the target, and whether a replica is wanted.
+fn split_selector(name: &str) -> Option<(String, bool)> {
+    if let Some(service) = name.strip_suffix(REPLICAS_SUFFIX) {
+        return Some((service.to_owned(), true));
+    }
+
+    let (service, slot) = name.rsplit_once('-')?;
+    Some((format!("{service}.{}", slot.parse::<u32>().ok()?), false))
+}
+
 fn parse_ports(text: &str) -> Result<(u16, u16), &'static str> {
     let (local, remote) = text.split_once(':').unwrap_or((text, text));
     match (local.parse(), remote.parse()) {
@@ -72,13 +84,21 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 .hint(format!("write `LOCAL:{port}` for another local port, or `0:{port}` for a free one"))
         })?;
 
-        let (TaskName { namespace, alloc, .. }, group) =
-            target::find_group(&servers, global, &args.target, None).await?;
-        let forward = Some(v1::ForwardOptions { group, port: port.into() });
-        let start = v1::ExecStart { namespace, alloc, forward, ..v1::ExecStart::default() };
-
         // A wrong name or port is reported now, and not as a reset connection in another program.
-        drop(connect(&servers, &start).await?);
+        let try_target = async |name: &str, to_replica| {
+            let (TaskName { namespace, alloc, .. }, group) =
+                target::find_group(&servers, global, name, None).await?;
+            let forward = Some(v1::ForwardOptions { group, port: port.into(), to_replica });
+            let start = v1::ExecStart { namespace, alloc, forward, ..v1::ExecStart::default() };
+            connect(&servers, &start).await.map(|_| start)
+        };
+        let start = match (try_target(&args.target, false).await, split_selector(&args.target)) {
+            (Err(error), Some((name, to_replica))) if error.kind == Kind::NotFound => {
+                try_target(&name, to_replica).await?
+            }
+            (result, _) => result?,
+        };
+
         let summary = format!("forwarding {address} to {}:{port}; press Ctrl-C to stop", args.target);
         Out::new(global).report(&serde_json::json!({"address": address}), &summary)?;
 

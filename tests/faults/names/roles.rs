@@ -66,6 +66,24 @@ fn names_follow_the_roles_without_servers() {
 }
 
 #[test]
+fn forwarded_port_accepts_the_names_of_roles_and_slots() {
+    let (cluster, _caller) = start(|_| String::new());
+    cluster.wait_output(&["status", "db"], &["healthy, primary", "healthy, replica"]);
+
+    for (name, copy) in [("db-replicas.default.internal", "db.1 port 80"), ("db-0", "db.0 port 80")] {
+        let forward =
+            support::daemon::Daemon::spawn(cluster.user().command(&["port-forward", name, "8080:80"]));
+        until(LONG_TIMEOUT, "the service answers", || {
+            let socket = cluster.net.admin_netns().connect("127.0.0.1", 8080);
+            socket.and_then(|socket| socket.peek(&mut [0])).map_err(|error| error.to_string())
+        });
+
+        cluster.wait_output(&["audit"], &[copy]);
+        forward.kill(nix::sys::signal::Signal::SIGKILL);
+    }
+}
+
+#[test]
 fn claim_without_confirmation_lasts_until_another_copy_has_one() {
     let (mut cluster, caller) = start(|_| String::new());
     let mut pooled = caller.open("db:80", |_| true);

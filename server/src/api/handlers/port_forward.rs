@@ -21,14 +21,15 @@ use crate::sessions::ExecChannels;
 pub async fn port_forward(
     Call { context, cluster, caller, .. }: Call<'_>,
     query: &TaskQuery,
-    v1::ForwardOptions { group, port }: v1::ForwardOptions,
+    v1::ForwardOptions { group, port, to_replica }: v1::ForwardOptions,
 ) -> Result<ExecChannels, Error> {
     caller.require(Capability::Exec)?;
     logs::require_leader(cluster, "task operations")?;
 
     let state = cluster.snapshot();
     let (alloc, is_direct) = match resolve::target(&state, caller, &query.namespace, &query.alloc)? {
-        Target::Job(job) => (serving_copy(&state, caller, &job, &group)?, false),
+        // Unless the connection is direct, the agent accepts it only for a primary.
+        Target::Job(job) => (serving_copy(&state, caller, &job, &group, to_replica)?, to_replica),
         _ => (resolve::one_alloc(&state, caller, &query.namespace, &query.alloc)?, true),
     };
 
@@ -47,12 +48,13 @@ pub async fn port_forward(
 }
 
 /// Returns the primary of a replicated group, or else the healthy copy in the lowest slot, so that the connections of
-/// one client reach the same copy.
+/// one client reach the same copy. With `to_replica`, only replicas count.
 fn serving_copy<'s>(
     state: &'s State,
     caller: &Caller,
     job: &JobKey,
     group: &str,
+    to_replica: bool,
 ) -> Result<&'s Alloc, Error> {
     let groups = &resolve::job(state, caller, job)?.current().job.groups;
     let group = choose("group", group, &job.to_string(), groups, |it| it.count > 0 && !it.kind.is_batch())?;
@@ -64,7 +66,7 @@ fn serving_copy<'s>(
             "run `minijob status {job}`; an allocation that you name is reached whatever its health"
         ))
     };
-    if copies.iter().any(|alloc| alloc.replication_role.is_some()) {
+    if !to_replica && copies.iter().any(|alloc| alloc.replication_role.is_some()) {
         let mut primaries =
             copies.iter().filter(|alloc| alloc.replication_role.is_some_and(ReplicationRole::claims_primary));
         return match (primaries.next(), primaries.next()) {
@@ -78,6 +80,7 @@ fn serving_copy<'s>(
     copies
         .into_iter()
         .filter(is_healthy)
+        .filter(|alloc| !to_replica || alloc.replication_role == Some(ReplicationRole::Replica))
         .min_by_key(|alloc| alloc.index)
-        .ok_or_else(|| missing("healthy copy"))
+        .ok_or_else(|| missing(if to_replica { "healthy replica" } else { "healthy copy" }))
 }
