@@ -114,7 +114,8 @@ impl<'de> Deserializer<'de> for Probe<'_> {
         deserialize_f64 "f64" visit_u8(1);
         deserialize_char "string" visit_str("a");
         deserialize_str "string" visit_str("a");
-        deserialize_string "string" visit_str("a");
+        // A digest, because no other type checks its text.
+        deserialize_string "string" visit_str(&format!("sha256:{:064}", 0));
         deserialize_identifier "string" visit_str("a");
         deserialize_bytes "bytes" visit_bytes(&sample_bytes());
         deserialize_byte_buf "bytes" visit_bytes(&sample_bytes());
