@@ -127,9 +127,8 @@ fn every_yaml_snippet_in_docs_is_a_valid_job() {
                 files: Some(&AnyFile),
                 namespace: None,
             };
-            let is_compose = ["docker-compose.md", "docker-swarm.md", "one-off-tasks.md"]
-                .iter()
-                .any(|it| document.path.ends_with(it));
+            let is_compose =
+                ["docker-compose.md", "docker-swarm.md"].iter().any(|it| document.path.ends_with(it));
             let jobs = match is_compose {
                 true => import::read(&name, &snippet, &given, &options_for(&name)).jobs,
                 false => jobspec::jobfile::read(&name, &snippet, &given).jobs,
