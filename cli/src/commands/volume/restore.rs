@@ -13,8 +13,9 @@ use proto::view::TransferPhase;
 use super::transfer::{follow_to_end, wait_for_phase};
 use crate::api_client::{self, with_servers};
 use crate::commands::prompt::{ask, ask_to_continue};
-use crate::commands::run::FollowArgs;
+use crate::commands::run::{FollowArgs, Purpose, build_images};
 use crate::commands::{logs, runs};
+use crate::config::docker_socket::DockerSocket;
 use crate::exit::{Exit, Failure};
 use crate::files::{self, Format, ReadOptions, Variables};
 use crate::global::Global;
@@ -140,6 +141,10 @@ fn submit_file(
         .map_err(|error| Error { message: format!("{file}: {}", error.message), ..error })?;
 
     jobs.iter().try_for_each(|job| check_replaceable(global, &job.key))?;
+    with_servers(global, async |servers| {
+        let (docker, mut progress) = (DockerSocket::default(), Progress::new(global));
+        Ok(build_images(&mut jobs, Purpose::Deploy, &docker, &servers, &mut progress).await?)
+    })?;
 
     for job in &mut jobs {
         submit_job(global, job, target)?;
