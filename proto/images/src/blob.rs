@@ -1,6 +1,7 @@
 //! Blobs, their digests, and the configuration of an image.
 
 use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
 use proto::images::Digest;
@@ -19,12 +20,22 @@ pub trait Source {
     fn reject(&mut self, _digest: &Digest) {}
 }
 
-/// The fields of an OCI image configuration that a transfer needs.
+/// The fields of an OCI image configuration that minijob needs.
 #[derive(Debug, Deserialize)]
 pub struct ImageConfig {
     /// In Docker's spelling, such as `amd64`.
     pub architecture: String,
     rootfs: RootFs,
+    config: Option<Execution>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Execution {
+    entrypoint: Option<Vec<String>>,
+    cmd: Option<Vec<String>>,
+    env: Option<Vec<String>>,
+    working_dir: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -36,6 +47,19 @@ impl ImageConfig {
     #[must_use]
     pub fn layers(&self) -> &[Digest] {
         self.rootfs.diff_ids.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the absolute paths at which Docker looks for the program that the image starts.
+    pub(crate) fn command_paths(&self) -> Vec<PathBuf> {
+        let Some(Execution { entrypoint, cmd, env, working_dir }) = &self.config else { return Vec::new() };
+        let Some(program) = entrypoint.iter().chain(cmd).flatten().next() else { return Vec::new() };
+        let workdir = Path::new("/").join(working_dir.as_deref().unwrap_or_default());
+        if program.contains('/') {
+            return vec![workdir.join(program)];
+        }
+
+        let search = env.iter().flatten().find_map(|variable| variable.strip_prefix("PATH="));
+        search.unwrap_or_default().split(':').map(|dir| workdir.join(dir).join(program)).collect()
     }
 }
 

@@ -13,7 +13,6 @@ mod store;
 mod transfer;
 
 pub use blob::{ImageConfig, Source, digest_of};
-pub use programs::foreign_architecture;
 pub use saved::SavedImage;
 pub use store::{Store, StoredSource};
 pub use transfer::Link;

@@ -1,56 +1,92 @@
 //! Finds the architecture of an image's programs.
 //!
-//! The configuration does not prove it: buildx writes the requested platform there, whatever `FROM --platform` says.
+//! The configuration does not prove it: Docker writes the requested platform there, whatever the build has copied.
 
 use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 
-use flate2::read::MultiGzDecoder;
 use proto::images::Digest;
 
-use crate::blob::Source;
+use crate::saved::SavedImage;
 
 /// The bytes of an ELF header up to the end of `e_machine`.
 const HEADER_BYTES: usize = 20;
 const EXECUTABLE: u32 = 0o111;
 
-/// Returns the architecture of the programs in `layers`, if none of them has the `expected` one. It stops at the
-/// first matching program, so it reads little of a correct image.
-///
-/// # Errors
-/// If a layer cannot be read.
-pub fn foreign_architecture(
-    image: &mut dyn Source,
-    layers: &[Digest],
-    expected: &str,
-) -> io::Result<Option<&'static str>> {
-    let mut foreign = None;
-    for layer in layers {
-        let mut archive = tar::Archive::new(MultiGzDecoder::new(image.open(layer)?));
+/// An executable file or a link, with its architecture if it is a known kind of binary.
+type Program = (PathBuf, Option<&'static str>);
 
-        for entry in archive.entries()? {
+impl SavedImage {
+    /// Returns the architecture that the image needs instead of `expected`. The program that it starts decides.
+    /// If that is a script or a link, the lowest layer with binaries decides.
+    ///
+    /// # Errors
+    /// If a layer cannot be read.
+    pub fn foreign_architecture(&self, expected: &str) -> io::Result<Option<&'static str>> {
+        if let Some(found) = self.architecture_of_command()? {
+            return Ok((found != expected).then_some(found));
+        }
+
+        for layer in self.config.layers() {
+            let mut foreign = None;
+            let native = self.find_program(layer, |(_, found)| {
+                foreign = foreign.or(*found);
+                *found == Some(expected)
+            })?;
+
+            if native.is_some() {
+                return Ok(None);
+            }
+            if foreign.is_some() {
+                return Ok(foreign);
+            }
+        }
+        Ok(None)
+    }
+
+    fn architecture_of_command(&self) -> io::Result<Option<&'static str>> {
+        let paths = self.config.command_paths();
+        if paths.is_empty() {
+            return Ok(None);
+        }
+
+        for layer in self.config.layers().iter().rev() {
+            if let Some((_, found)) = self.find_program(layer, |(path, _)| paths.contains(path))? {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
+    fn find_program(
+        &self,
+        layer: &Digest,
+        mut is_wanted: impl FnMut(&Program) -> bool,
+    ) -> io::Result<Option<Program>> {
+        for entry in tar::Archive::new(self.uncompressed(layer)?).entries()? {
             let entry = entry?;
             if entry.header().mode()? & EXECUTABLE == 0 {
                 continue;
             }
 
-            let found = architecture_of(entry);
-            if found == Some(expected) {
-                return Ok(None);
+            let program = (Path::new("/").join(entry.path()?), architecture_of(entry));
+            if is_wanted(&program) {
+                return Ok(Some(program));
             }
-            foreign = foreign.or(found);
         }
+        Ok(None)
     }
-    Ok(foreign)
 }
 
-/// Knows only the architectures that nodes can have. Their numbers are in `elf.h`.
+/// Knows only the systems for which minijob is released. The numbers are from `elf.h` and `mach-o/loader.h`.
 fn architecture_of(mut file: impl Read) -> Option<&'static str> {
     let mut header = [0; HEADER_BYTES];
     file.read_exact(&mut header).ok()?;
 
-    match header.strip_prefix(b"\x7fELF")? {
-        [.., 62, 0] => Some("amd64"),
-        [.., 183, 0] => Some("arm64"),
+    match header {
+        [0x7f, b'E', b'L', b'F', .., 62, 0] => Some("amd64"),
+        [0x7f, b'E', b'L', b'F', .., 183, 0] => Some("arm64"),
+        [0xcf, 0xfa, 0xed, 0xfe, ..] => Some("macOS"),
         _ => None,
     }
 }

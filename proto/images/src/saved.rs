@@ -9,11 +9,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flate2::Compression;
-use flate2::read::GzEncoder;
+use flate2::read::{GzEncoder, MultiGzDecoder};
 use proto::images::Digest;
 use serde::Deserialize;
 
 use crate::blob::{self, ImageConfig, Source};
+
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
+const ZSTD_MAGIC: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 
 /// An image in open files.
 #[derive(Debug)]
@@ -115,23 +118,33 @@ impl SavedImage {
             self.missing_layers().filter_map(|layer| other.blobs.remove_entry(layer)).collect();
         self.blobs.extend(found);
     }
+
+    /// The containerd store keeps a layer as its registry has compressed it.
+    fn stored(&self, digest: &Digest) -> io::Result<BufReader<io::Take<&File>>> {
+        let missing = || io::Error::other(format!("Docker cannot export the layer {digest:.19}"));
+        let (file, extent) = self.blobs.get(digest).ok_or_else(missing)?;
+        Ok(BufReader::new(extent.read(file)?))
+    }
+
+    pub(crate) fn uncompressed(&self, digest: &Digest) -> io::Result<Box<dyn Read + '_>> {
+        let mut content = self.stored(digest)?;
+        Ok(match content.fill_buf()? {
+            start if start.starts_with(GZIP_MAGIC) => Box::new(MultiGzDecoder::new(content)),
+            start if start.starts_with(ZSTD_MAGIC) => {
+                Box::new(ruzstd::decoding::StreamingDecoder::new(content).map_err(io::Error::other)?)
+            }
+            _ => Box::new(content),
+        })
+    }
 }
 
 impl Source for SavedImage {
     fn open(&mut self, digest: &Digest) -> io::Result<Box<dyn Read + '_>> {
-        let missing = || io::Error::other(format!("Docker cannot export the layer {digest:.19}"));
-        let (file, extent) = self.blobs.get(digest).ok_or_else(missing)?;
-        let mut content = BufReader::new(extent.read(file)?);
-
-        // The containerd store keeps a layer as its registry has compressed it.
-        let plain: Box<dyn Read> = match content.fill_buf()? {
-            [0x1f, 0x8b, ..] => return Ok(Box::new(content)),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => {
-                Box::new(ruzstd::decoding::StreamingDecoder::new(content).map_err(io::Error::other)?)
-            }
-            _ => Box::new(content),
-        };
-        Ok(Box::new(GzEncoder::new(plain, Compression::fast())))
+        let mut content = self.stored(digest)?;
+        if content.fill_buf()?.starts_with(GZIP_MAGIC) {
+            return Ok(Box::new(content));
+        }
+        Ok(Box::new(GzEncoder::new(self.uncompressed(digest)?, Compression::fast())))
     }
 }
 

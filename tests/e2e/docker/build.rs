@@ -111,8 +111,12 @@ fn built_image_fails_over_and_rolls_back_without_its_builder() {
     program[18] = if cfg!(target_arch = "x86_64") { 183 } else { 62 };
     let path = world.cluster.dir().join("app/foreign");
     proto::fs::write_atomic(&path, &program, 0o755).expect("writable");
-    world.write("Dockerfile", "FROM scratch\nCOPY foreign /\n");
-    assert!(world.run(&deploy, 1).stderr.contains("but the nodes need linux/"));
+    let foreign_command = format!("FROM {BASE}\nWORKDIR /app\nCOPY foreign .\nCMD [\"./foreign\"]");
+    let foreign_base = format!("FROM scratch\nCOPY foreign /\nCOPY --from={BASE} /bin/busybox /helper");
+    for dockerfile in [foreign_command, foreign_base] {
+        world.write("Dockerfile", &dockerfile);
+        assert!(world.run(&deploy, 1).stderr.contains("but the nodes need linux/"));
+    }
     assert_eq!(world.cluster.status("web").expect("a job")["version"], 2);
 
     laptop.stop();

@@ -42,10 +42,10 @@ pub(super) async fn build(
     // A tag that stays only takes disk space.
     socket.command().args(["rmi", &unique]).output().await.ok();
 
-    let mut image = saved?;
-    let (expected, layers) = (docker_architecture(platform), image.config.layers().to_vec());
+    let image = saved?;
+    let expected = docker_architecture(platform);
     // The upload reports an unreadable layer, unless the cluster already has it.
-    let foreign = images::foreign_architecture(&mut image, &layers, expected).unwrap_or_default();
+    let foreign = image.foreign_architecture(expected).unwrap_or_default();
 
     let built_for = foreign.unwrap_or(&image.config.architecture);
     if built_for != expected {
@@ -54,7 +54,7 @@ pub(super) async fn build(
             build.context
         ))
         .hint(
-            "use a base image for that platform, without `FROM --platform`, and install Docker's buildx plugin; nothing was submitted",
+            "use a base image and programs for that platform, and install Docker's buildx plugin; nothing was submitted",
         ));
     }
     Ok(image)
