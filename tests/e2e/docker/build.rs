@@ -75,6 +75,18 @@ impl World {
         });
     }
 
+    /// Starts `web` again after the only node has lost its image.
+    fn lose_the_image(&self) {
+        self.run("stop --wait web", 0);
+        let loaded = self.nodes[0].call("GET /images/json", &Value::Null).expect("Docker responds");
+        let remove = format!("DELETE /images/{}", loaded[0]["RepoTags"][0].as_str().expect("a tag"));
+        until(TIMEOUT, "Docker has removed the image", || self.nodes[0].call(&remove, &Value::Null));
+        fs::remove_dir_all(self.cluster.agent_dir(0).join("images")).expect("writable");
+
+        self.run("start --detach web", 0);
+        self.wait_for_remedy("web");
+    }
+
     fn wait_healthy_on(&self, node: &str) {
         let is_there = |status: &Value| {
             status["healthy"] == 1 && live(status).any(|it| it["node_name"] == node && it["healthy"] == true)
@@ -212,13 +224,24 @@ fn built_image_belongs_to_its_namespace_and_a_lost_one_is_explained() {
         world.run(&format!("run -n other{number} app/thief.yml"), code);
     }
 
-    world.run("stop --wait web", 0);
-    let remove = format!("DELETE /images/{}", tag.as_str().expect("a tag"));
-    until(TIMEOUT, "Docker has removed the image", || world.nodes[0].call(&remove, &Value::Null));
-    fs::remove_dir_all(world.cluster.agent_dir(0).join("images")).expect("writable");
-    world.run("start --detach web", 0);
-    world.wait_for_remedy("web");
-
+    world.lose_the_image();
     world.run(&deploy, 0);
+    assert_eq!(world.page(), "first");
+}
+
+#[test]
+fn upload_of_a_lost_image_ends_the_reschedule_delay() {
+    let laptop = DockerDaemon::start(&[]);
+    laptop.image(BASE, &json!({}));
+    let world = World::start(1);
+    let policy = "restart: {attempts: 0}\nreschedule: {delay: 10m}";
+    world.write("web.yml", &format!("name: web\nbuild: .\n{policy}\n{SETTINGS}"));
+    let deploy = format!("run --docker-socket {} app/web.yml", socket(&laptop));
+    world.run(&deploy, 0);
+
+    world.lose_the_image();
+    world.cluster.wait_job("web", "its allocation has failed", |status| live(status).count() == 0);
+
+    assert!(world.run(&deploy, 0).stdout.contains("nothing changed"));
     assert_eq!(world.page(), "first");
 }

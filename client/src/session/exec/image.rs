@@ -68,9 +68,8 @@ async fn serve(ops: &TaskOps, request: &[u8], link: Link) -> io::Result<()> {
             saved
         }
         ImageRequest::Send(key) => {
-            images
-                .in_store(move |store| link.serve(&mut store.get(&key).ok_or(io::ErrorKind::NotFound)?))
-                .await
+            let missing = io::Error::new(io::ErrorKind::NotFound, "its copy is missing or damaged");
+            images.in_store(move |store| link.serve(&mut store.get(&key).ok_or(missing)?)).await
         }
     }
 }

@@ -3,14 +3,16 @@
 use futures::StreamExt as _;
 use proto::api::Capability;
 use proto::error::Error;
-use proto::ids::NodeId;
+use proto::ids::{JobKey, NodeId, random_request_id};
 use proto::images::{Digest, ImageKey, ImageRequest};
 use proto::wire::v1::{self, exec_end, exec_input, exec_output};
+use server_core::state::Kind;
 use server_core::state::images::copies;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Call, TaskQuery, logs};
+use super::{Call, Caller, TaskQuery, logs};
+use crate::cluster::Cluster;
 use crate::sessions::{ExecChannels, Hub, ImageSender};
 
 const QUEUED_MESSAGES: usize = 4;
@@ -55,6 +57,8 @@ pub async fn upload_image(
     let (input, parts) = mpsc::channel(QUEUED_MESSAGES);
     let (client, output) = mpsc::channel(QUEUED_MESSAGES);
     tokio::spawn(send_heartbeats(client.downgrade()));
+
+    let (cluster, caller) = (cluster.clone(), caller.clone());
     tokio::spawn(async move {
         let parts = ReceiverStream::new(parts).map(data_of);
         let sender = ImageSender { parts, ask: |bytes| send(&client, exec_output::Kind::Stdout(bytes)) };
@@ -69,6 +73,8 @@ pub async fn upload_image(
                     )
                     .await;
                 }
+
+                retry_failed_slots(&cluster, &caller, &job, &key).await;
                 exec_end::Kind::Code(0)
             }
             Err(Error { kind, message, hint, .. }) => {
@@ -78,6 +84,14 @@ pub async fn upload_image(
         send(&client, exec_output::Kind::End(v1::ExecEnd { kind: Some(end) })).await;
     });
     Ok(ExecChannels { input, output })
+}
+
+/// Uploading a lost image again changes no job, so nothing else would end the reschedule delay of its slots.
+async fn retry_failed_slots(cluster: &Cluster, caller: &Caller, job: &JobKey, image: &ImageKey) {
+    for alloc in copies::failed_without(&cluster.snapshot(), job, image) {
+        // The slot may have been rescheduled meanwhile. Otherwise `run` reports its failure.
+        cluster.write(caller, random_request_id(), Kind::RestartAlloc { alloc }).await.ok();
+    }
 }
 
 async fn send_heartbeats(client: mpsc::WeakSender<v1::ExecOutput>) {

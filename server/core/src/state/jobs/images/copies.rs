@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proto::ids::NodeId;
+use proto::ids::{AllocId, JobKey, NodeId};
 use proto::images::{ImageKey, StoredImage};
-use proto::model::{Group, Job};
+use proto::model::{ExitReason, Group, Job, TaskStatus};
 
 use super::{containers, resolver_nodes};
-use crate::state::{JobRecord, State, VersionRecord};
+use crate::state::{Alloc, JobRecord, State, VersionRecord};
 
 pub const MIN_COPIES: usize = 2;
 /// The builds of this many versions of a job stay where they are, because no registry has them.
@@ -77,6 +77,27 @@ fn add_job(state: &State, record: &JobRecord, used: &mut BTreeMap<ImageKey, Imag
             }
         }
     }
+}
+
+/// Returns the allocations of a job that wait for a restart or for rescheduling because they could not get this image.
+#[must_use]
+pub fn failed_without(state: &State, job: &JobKey, image: &ImageKey) -> Vec<AllocId> {
+    let Some(record) = state.jobs.get(job) else { return Vec::new() };
+    let lacked_image = |alloc: &Alloc, task: &TaskStatus| {
+        let reason = task.last_exit.as_ref().map(|exit| &exit.reason);
+        let container = record.spec_of(alloc).and_then(|group| group.tasks.get(&task.name)?.container());
+        matches!(reason, Some(ExitReason::StartFailed { step, .. }) if step == "image")
+            && container.is_some_and(|container| container.image == image.reference)
+    };
+
+    let slots = record.groups.values().flat_map(|group| group.failed.values());
+    let failed = slots.filter_map(|slot| state.allocs.get(slot.last));
+    let unstarted = state.live_allocs(record).filter(|alloc| alloc.is_active() && !alloc.has_started());
+    failed
+        .chain(unstarted)
+        .filter(|alloc| alloc.tasks.iter().any(|task| lacked_image(alloc, task)))
+        .map(|alloc| alloc.id)
+        .collect()
 }
 
 /// Returns the nodes that are up and have Docker.
