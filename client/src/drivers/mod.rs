@@ -276,8 +276,9 @@ pub trait Driver: Send + Sync {
     }
 
     /// Returns whether a running attempt has a built-in health check, whose result [`Self::health`] returns.
-    fn has_health(&self, _id: &AttemptId) -> bool {
-        false
+    /// That is unknown for a reattached container until Docker has answered.
+    fn has_health(&self, _id: &AttemptId) -> Option<bool> {
+        Some(false)
     }
 
     /// Returns the canonical path of the data directory and the name of its executor, if the driver has one.

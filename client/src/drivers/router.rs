@@ -86,7 +86,7 @@ impl Driver for DriverRouter {
         self.processes.oom_kills().await
     }
 
-    fn has_health(&self, id: &AttemptId) -> bool {
+    fn has_health(&self, id: &AttemptId) -> Option<bool> {
         self.containers.has_health(id)
     }
 

@@ -422,3 +422,27 @@ fn containers_can_share_localhost() {
     let output = cluster.run(&["logs", "pod", "web", "--all"]).stdout;
     assert_eq!(output.matches("rows").count(), 1, "{output}");
 }
+
+#[test]
+fn own_health_check_counts_after_the_agent_has_restarted_without_docker() {
+    let docker = DockerDaemon::start(&["--live-restore"]);
+    let _netns = docker.enter();
+    let check = json!({"Test": ["CMD-SHELL", "! cat /tmp/fault"], "Interval": 500_000_000, "Retries": 1});
+    docker.image(IMAGE, &json!({"Healthcheck": check}));
+    let mut cluster = Cluster::start_with_long_timeout(0);
+    cluster.add_agent_with(&flags(docker.socket()));
+    cluster.submit(&container("web", "service", "sleep 1000", ""));
+    cluster.wait_job("web", "the check passes", |status| status["healthy"] == 1);
+
+    // After its restart, Docker 20.10 only repeats the last result, so the fault must come first.
+    assert_eq!(cluster.run(&["exec", "web", "--", "sh", "-c", "echo broken >/tmp/fault"]).code, 0);
+    let is_failing = |status: &Value| task(status)["health"].to_string().contains("broken");
+    cluster.wait_job("web", "the check fails", is_failing);
+
+    cluster.kill_agent(0);
+    docker.stop();
+    cluster.start_agent_with(0, &flags(docker.socket()));
+    cluster.wait_job("web", "the agent has reattached", |status| task(status)["health"].is_null());
+    docker.ensure_running();
+    cluster.wait_job("web", "the check fails again", is_failing);
+}

@@ -74,7 +74,7 @@ impl Driver for LossyDriver {
         self.0.stats(id).await
     }
 
-    fn has_health(&self, id: &AttemptId) -> bool {
+    fn has_health(&self, id: &AttemptId) -> Option<bool> {
         self.0.has_health(id)
     }
 

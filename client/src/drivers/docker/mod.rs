@@ -283,8 +283,11 @@ impl Driver for DockerDriver {
         self.shared.measure(id).await
     }
 
-    fn has_health(&self, id: &AttemptId) -> bool {
-        self.shared.tracked.lock().get(id).is_some_and(|tracked| tracked.has_health)
+    fn has_health(&self, id: &AttemptId) -> Option<bool> {
+        if !self.contains(id) {
+            return Some(false);
+        }
+        self.shared.tracked.lock().get(id).map(|tracked| tracked.has_health)
     }
 
     async fn health(&self, id: AttemptId) -> Reply<Health> {

@@ -321,8 +321,8 @@ impl Driver for Mock {
         Ok(shared.attempts.get(&id).map(|attempt| attempt.usage).ok_or_else(unknown))
     }
 
-    fn has_health(&self, id: &AttemptId) -> bool {
-        self.lock().attempts.get(id).is_some_and(|attempt| attempt.health != Health::None)
+    fn has_health(&self, id: &AttemptId) -> Option<bool> {
+        Some(self.lock().attempts.get(id).is_some_and(|attempt| attempt.health != Health::None))
     }
 
     async fn health(&self, id: AttemptId) -> Reply<Health> {

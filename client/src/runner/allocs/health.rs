@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use client_core::checks::{
     CheckAction, CheckState, CheckStates, TaskCheck, aggregate, carry_over, explain_closed_port,
@@ -23,8 +24,13 @@ use crate::runner::tasks::dirs::TaskDirs;
 use crate::runner::tasks::environment::TaskEnvironment;
 use crate::runner::tasks::perform::attempt_id;
 
+/// How often the driver is asked whether a container has a check of its own, while Docker is down.
+const BUILTIN_INTERVAL: Duration = Duration::from_secs(2);
+
 #[derive(Default)]
 pub(super) struct AllocChecks {
+    /// When to ask again for each task whose built-in check is unknown.
+    unknown_builtins: BTreeMap<String, BootTime>,
     tasks: BTreeMap<String, TaskChecks>,
     in_flight: FuturesUnordered<BoxFuture<'static, FinishedCheck>>,
 }
@@ -56,7 +62,8 @@ impl AllocChecks {
     /// Returns when the next check is due, or `None` if all checks are running.
     pub(super) fn next_at(&self) -> Option<BootTime> {
         let checks = self.tasks.values().flat_map(|task_checks| &task_checks.checks);
-        checks.filter(|entry| !entry.in_flight).map(|entry| entry.state.next_at).min()
+        let due = checks.filter(|entry| !entry.in_flight).map(|entry| entry.state.next_at);
+        due.chain(self.unknown_builtins.values().copied()).min()
     }
 }
 
@@ -99,8 +106,14 @@ impl Alloc {
         let before =
             old.iter().flat_map(|old| &old.checks).map(|entry| (&*entry.spec, &entry.state)).collect();
         let id = attempt_id(self.record.id, name, task.attempt);
-        let has_builtin = self.shared.tasks.driver.has_health(&id);
         let now = self.shared.now();
+
+        let has_builtin = self.shared.tasks.driver.has_health(&id).unwrap_or_else(|| {
+            let unknown = &mut self.health.get_or_insert_default().unknown_builtins;
+            unknown.insert(name.to_owned(), now.boot.plus(BUILTIN_INTERVAL));
+            false
+        });
+
         let new_entry = |(number, check_spec): (usize, TaskCheck)| {
             let seed = restart::seed(self.record.id, name, number as u32);
             let jitter = (seed % 1024) as f64 / 1024.0;
@@ -143,7 +156,33 @@ impl Alloc {
         }
     }
 
+    /// Adds the built-in checks of the containers that the driver has found since the agent's start.
+    fn add_late_builtins(&mut self) {
+        let Some(health) = self.health.as_deref_mut() else { return };
+        let retry_at = self.shared.clock.boot().plus(BUILTIN_INTERVAL);
+        let mut found = Vec::new();
+
+        health.unknown_builtins.retain(|name, at| {
+            let running = self.record.tasks.get(name).filter(|task| task.phase == Phase::Running);
+            let Some(task) = running else { return false };
+
+            let has_builtin =
+                self.shared.tasks.driver.has_health(&attempt_id(self.record.id, name, task.attempt));
+            if has_builtin == Some(true) {
+                found.push(name.clone());
+            }
+            *at = retry_at;
+            has_builtin.is_none()
+        });
+
+        for name in found {
+            self.build_checks(&name, false);
+        }
+    }
+
     pub(super) fn run_due_checks(&mut self) {
+        self.add_late_builtins();
+
         let Some(health) = self.health.as_deref_mut() else { return };
         let now = self.shared.clock.boot();
         for task_checks in health.tasks.values_mut() {
