@@ -45,7 +45,7 @@ jobs:
       - run: .ci/advisories
 
   long:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    if: github.ref_type == 'tag' || github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
     strategy:
       fail-fast: false
@@ -54,6 +54,8 @@ jobs:
           - simulation model promises fleet
           - faults timings
           - instructions power-loss
+          - matrix
+          - databases
           - soak
           - peers compose dependencies
           - upgrade tutorial laptop
@@ -68,7 +70,7 @@ jobs:
 
   release:
     if: github.ref_type == 'tag'
-    needs: [gate, oldest-rust, macos]
+    needs: [gate, oldest-rust, macos, long]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
