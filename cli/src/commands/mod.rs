@@ -124,30 +124,16 @@ impl Cli {
 /// The headings of the top-level help, with their commands.
 pub const HELP_GROUPS: &[(&str, &[&str])] = &[
     (
-        "Jobs",
+        "Daily commands",
         &[
-            "run",
-            "status",
-            "stop",
-            "start",
-            "restart",
-            "scale",
-            "history",
-            "revert",
-            "deployment",
-            "service",
-            "ingress",
-            "secret",
-            "registry",
-            "namespace",
+            "run", "plan", "status", "logs", "why", "exec", "restart", "revert", "scale", "stop", "secret",
+            "ui",
         ],
     ),
+    ("Jobs", &["start", "history", "deployment", "service", "ingress", "registry", "namespace"]),
     ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
-    ("Job files", &["init", "validate", "plan", "convert", "export", "schema"]),
-    (
-        "Debugging",
-        &["ui", "logs", "why", "top", "events", "audit", "alloc", "exec", "port-forward", "signal", "uptime"],
-    ),
+    ("Job files", &["init", "validate", "convert", "export", "schema"]),
+    ("Debugging", &["top", "events", "audit", "alloc", "port-forward", "signal", "uptime"]),
     (
         "Cluster",
         &[
