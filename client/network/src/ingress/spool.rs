@@ -1,7 +1,9 @@
 //! A queue of bytes that overflows to the disk, and the limits on its disk space.
 
-use std::io::{self, SeekFrom};
+use std::fs::File;
+use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,8 +11,7 @@ use bytes::Bytes;
 use pool::{Owner, Permit, Pool};
 use proto::ids::random_u64;
 use rustix::fs::{AtFlags, Mode, OFlags};
-use tokio::fs::File;
-use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
+use tokio::task::spawn_blocking;
 
 /// The size of a body that stays in memory, and of each read of a larger one.
 pub(super) const PART_BYTES: usize = 32 << 10;
@@ -46,7 +47,7 @@ pub(super) struct Queue {
     job: Owner,
     client: Owner,
     /// Holds the oldest bytes, between the offsets `read` and `written`.
-    file: Option<File>,
+    file: Option<Arc<File>>,
     read: u64,
     written: u64,
     /// The bytes after those in the file.
@@ -94,7 +95,7 @@ impl Space {
         work: fn(&OwnedFd) -> io::Result<T>,
     ) -> io::Result<T> {
         let space = self.clone();
-        tokio::task::spawn_blocking(move || work(&space.directory)).await?
+        spawn_blocking(move || work(&space.directory)).await?
     }
 }
 
@@ -141,11 +142,10 @@ impl Queue {
 
         let file = match &mut self.file {
             Some(file) => file,
-            None => self.file.insert(File::from_std(self.space.in_directory(create_unnamed).await?)),
+            None => self.file.insert(Arc::new(self.space.in_directory(create_unnamed).await?)),
         };
-        file.seek(SeekFrom::Start(self.written)).await?;
-        file.write_all(&self.tail).await?;
-        file.flush().await?;
+        let (file, tail, offset) = (file.clone(), self.tail.clone(), self.written);
+        spawn_blocking(move || file.write_all_at(&tail, offset)).await??;
 
         self.written = end;
         self.tail = Vec::new();
@@ -154,13 +154,13 @@ impl Queue {
 
     /// Removes the oldest bytes. The result is empty only if the queue is.
     pub(super) async fn pop(&mut self) -> io::Result<Bytes> {
-        let Some(file) = self.file.as_mut().filter(|_| self.read < self.written) else {
+        let Some(file) = self.file.clone().filter(|_| self.read < self.written) else {
             return Ok(std::mem::take(&mut self.tail).into());
         };
 
         let mut part = vec![0; (self.written - self.read).min(PART_BYTES as u64) as usize];
-        file.seek(SeekFrom::Start(self.read)).await?;
-        file.read_exact(&mut part).await?;
+        let offset = self.read;
+        let part = spawn_blocking(move || file.read_exact_at(&mut part, offset).map(|()| part)).await??;
 
         self.read += part.len() as u64;
         if self.read == self.written {
@@ -185,7 +185,7 @@ fn check_free_space(directory: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-fn create_unnamed(directory: &OwnedFd) -> io::Result<std::fs::File> {
+fn create_unnamed(directory: &OwnedFd) -> io::Result<File> {
     let name = random_u64().to_string();
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
     let file = rustix::fs::openat(directory, &name, flags, Mode::RUSR | Mode::WUSR)?;
