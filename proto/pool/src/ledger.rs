@@ -29,6 +29,10 @@ impl Ledger {
         self.capacity
     }
 
+    pub const fn set_capacity(&mut self, capacity: usize) {
+        self.capacity = capacity;
+    }
+
     pub const fn used(&self) -> usize {
         self.used
     }

@@ -105,6 +105,18 @@ impl Pool {
         self.lock().ledger.capacity()
     }
 
+    /// Changes the capacity, and with it the shares. Existing permits stay valid.
+    pub fn set_capacity(&self, capacity: usize) {
+        let mut state = self.lock();
+        state.ledger.set_capacity(capacity);
+        state.grant();
+    }
+
+    #[must_use]
+    pub fn held_by(&self, owner: &Owner) -> usize {
+        self.lock().ledger.held_by(owner)
+    }
+
     /// Returns the units that all owners hold together.
     #[must_use]
     pub fn used(&self) -> usize {

@@ -107,7 +107,7 @@ async fn relay(
 
                 match queue.push(&bytes).await {
                     Ok(()) => {}
-                    Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => return Err(error),
+                    Err(error) if queue.is_crowded_out() => return Err(error),
                     Err(_) => is_full = true,
                 }
             }

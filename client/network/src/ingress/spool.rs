@@ -17,14 +17,18 @@ use tokio::task::spawn_blocking;
 pub(super) const PART_BYTES: usize = 32 << 10;
 /// The unit in which files count against the pools.
 const MIB: u64 = 1 << 20;
-/// The disk space of each direction in MiB. A job gets half of it, and a client an eighth.
+/// The most disk space of each direction in MiB. A job gets half of it, and a client an eighth.
 const CAPACITY: usize = 9 << 10;
 const CLIENT_SHARES: usize = 8;
-/// The disk space of one body in MiB, as in nginx. It leaves its client space for pages.
-const BODY_MAX: usize = 1 << 10;
-/// The files leave this percentage of the disk free, up to [`MAX_RESERVE`], because the node's volumes may be on it too.
-const RESERVE_PERCENT: u64 = 10;
-const MAX_RESERVE: u64 = 10 << 30;
+/// One body gets at most 1 GiB, as in nginx. That leaves its client space for pages.
+const BODY_SHARES: usize = 9;
+/// The capacity is at most this percentage of the free disk space, because the node's volumes may be on that disk too.
+const DISK_PERCENT: usize = 75;
+/// The files of one page take fewer MiB than this, so they never crowd each other out.
+const PAGE_MIB: usize = 16;
+
+/// Returns the free MiB on the disk of a directory.
+type Measure = fn(&OwnedFd) -> io::Result<usize>;
 
 /// The directory for the bodies that do not fit in memory. Its files have no names, so a crash leaves none behind.
 #[derive(Debug)]
@@ -37,6 +41,7 @@ pub struct Spool {
 #[derive(Debug)]
 pub(super) struct Space {
     directory: OwnedFd,
+    measure: Measure,
     pub(super) by_job: Pool,
     pub(super) by_client: Pool,
 }
@@ -58,17 +63,23 @@ pub(super) struct Queue {
 impl Spool {
     /// Creates the directory, and opens it for a process that is about to drop root. Its parent must be private.
     pub fn open(path: &Path) -> io::Result<Self> {
+        Self::with_measure(path, free_mib)
+    }
+
+    pub(super) fn with_measure(path: &Path, measure: Measure) -> io::Result<Self> {
         std::fs::create_dir_all(path)?;
         let directory = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
         rustix::fs::fchmod(&directory, Mode::from_raw_mode(0o733))?;
 
         let uploads = Space {
             directory: directory.try_clone()?,
+            measure,
             by_job: Pool::new("MiB of buffered uploads", CAPACITY),
             by_client: Pool::new("MiB of buffered uploads by client", CAPACITY).with_shares(CLIENT_SHARES),
         };
         let responses = Space {
             directory,
+            measure,
             by_job: Pool::new("MiB of buffered responses", CAPACITY),
             by_client: Pool::new("MiB of buffered responses by client", CAPACITY).with_shares(CLIENT_SHARES),
         };
@@ -90,6 +101,16 @@ impl Space {
         }
     }
 
+    /// Scales all shares to the free disk space, so that one client cannot take all of a small disk.
+    async fn fit_to_disk(self: &Arc<Self>) -> io::Result<()> {
+        let available = self.in_directory(self.measure).await? + self.by_job.used();
+        let capacity = (available * DISK_PERCENT / 100).min(CAPACITY);
+
+        self.by_job.set_capacity(capacity);
+        self.by_client.set_capacity(capacity);
+        Ok(())
+    }
+
     async fn in_directory<T: Send + 'static>(
         self: &Arc<Self>,
         work: fn(&OwnedFd) -> io::Result<T>,
@@ -108,24 +129,29 @@ impl Queue {
         self.len() == 0
     }
 
-    /// Takes another MiB from the client's share.
-    fn charge_client(&self) -> io::Result<Permit> {
-        if self.permits.len() >= BODY_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
+    /// Takes another MiB from the shares of the client and the job.
+    fn charge(&self) -> io::Result<[Permit; 2]> {
+        let Space { by_client, by_job, .. } = &*self.space;
+        let permits = [
+            by_client.try_acquire(&self.client, 1).map_err(io::Error::other)?,
+            by_job.try_acquire(&self.job, 1).map_err(io::Error::other)?,
+        ];
 
-        self.space.by_client.try_acquire(&self.client, 1).map_err(|exhausted| {
-            let kind = if is_crowded_out(self.permits.len(), exhausted.held) {
-                io::ErrorKind::QuotaExceeded
-            } else {
-                io::ErrorKind::Other
-            };
-            io::Error::new(kind, exhausted)
-        })
+        if self.permits.len() >= by_client.capacity() / BODY_SHARES {
+            return Err(io::Error::other(
+                "the disk of the agent's data directory is too full for a body of this size",
+            ));
+        }
+        Ok(permits)
+    }
+
+    /// Returns whether the client's other bodies hold most of its space. At most one large body of a client is exempt.
+    pub(super) fn is_crowded_out(&self) -> bool {
+        let own = self.permits.len();
+        self.space.by_client.held_by(&self.client) - own >= own.max(PAGE_MIB)
     }
 
     /// Appends bytes. If the disk does not take them, this fails, but they stay queued in memory.
-    /// The error is `QuotaExceeded` if the client's other bodies have taken the space.
     pub(super) async fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.tail.extend_from_slice(bytes);
         if self.tail.len() < PART_BYTES {
@@ -134,10 +160,8 @@ impl Queue {
 
         let end = self.written + self.tail.len() as u64;
         while (self.permits.len() as u64) * MIB < end {
-            let of_client = self.charge_client()?;
-            let of_job = self.space.by_job.try_acquire(&self.job, 1).map_err(io::Error::other)?;
-            self.space.in_directory(check_free_space).await?;
-            self.permits.push([of_client, of_job]);
+            self.space.fit_to_disk().await?;
+            self.permits.push(self.charge()?);
         }
 
         let file = match &mut self.file {
@@ -171,18 +195,9 @@ impl Queue {
     }
 }
 
-/// Returns whether a client's other bodies have most of its share, in MiB. Of a full share, at most one body is exempt.
-const fn is_crowded_out(of_body: usize, of_client: usize) -> bool {
-    of_client.saturating_sub(of_body) >= CAPACITY / CLIENT_SHARES / 2
-}
-
-fn check_free_space(directory: &OwnedFd) -> io::Result<()> {
+fn free_mib(directory: &OwnedFd) -> io::Result<usize> {
     let disk = rustix::fs::fstatvfs(directory)?;
-    let reserve = (disk.f_blocks * disk.f_frsize / 100 * RESERVE_PERCENT).min(MAX_RESERVE);
-    if disk.f_bavail * disk.f_frsize < reserve {
-        return Err(io::Error::other("the disk of the agent's data directory is almost full"));
-    }
-    Ok(())
+    Ok((disk.f_bavail * disk.f_frsize / MIB) as usize)
 }
 
 fn create_unnamed(directory: &OwnedFd) -> io::Result<File> {
@@ -191,4 +206,28 @@ fn create_unnamed(directory: &OwnedFd) -> io::Result<File> {
     let file = rustix::fs::openat(directory, &name, flags, Mode::RUSR | Mode::WUSR)?;
     rustix::fs::unlinkat(directory, &name, AtFlags::empty())?;
     Ok(file.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn client_gets_only_a_share_of_a_small_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = Spool::with_measure(dir.path(), |_| Ok(300)).unwrap().responses;
+        let job = Owner::Job(proto::ids::JobKey::new("default", "shop"));
+        let mut queues =
+            [1, 1, 1, 2].map(|host| space.queue(&job, &Owner::Address([192, 0, 2, host].into())));
+
+        let part = vec![0; MIB as usize];
+        for queue in &mut queues {
+            while queue.push(&part).await.is_ok() {
+                assert!(queue.len() < 40 * MIB);
+            }
+        }
+
+        assert_eq!(queues.each_ref().map(Queue::is_crowded_out), [false, true, true, false]);
+        assert!(queues[3].len() > 20 * MIB, "the second client has its own share");
+    }
 }

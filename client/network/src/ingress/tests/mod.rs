@@ -56,7 +56,7 @@ impl Fixture {
         let proxy = Proxy::new(tables.clone(), None);
         let (access_log, log) = AccessLog::in_memory();
         let uploads = tempfile::tempdir().unwrap();
-        let spool = Spool::open(uploads.path()).unwrap();
+        let spool = Spool::with_measure(uploads.path(), |_| Ok(1 << 20)).unwrap();
         let ingress = Arc::new(Ingress::new(tables, proxy, None, None, access_log, spool));
 
         let running = ingress.clone();
