@@ -14,6 +14,7 @@ use flate2::read::MultiGzDecoder;
 use parking_lot::RwLock;
 use proto::images::{Digest, ImageKey, StoredImage};
 use proto::view::ImagePull;
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use crate::blob::{self, ImageConfig, Source};
@@ -89,8 +90,23 @@ impl Store {
     /// Returns the images whose blobs all exist.
     #[must_use]
     pub fn list(&self) -> Vec<StoredImage> {
-        let files = children(&self.dir).flat_map(|dir| children(&dir));
-        files.filter_map(|path| Some(StoredSource::read(&path)?.entry.image)).collect()
+        self.images().map(|source| source.entry.image).collect()
+    }
+
+    /// Reads every blob once, and deletes the damaged ones, so that their images no longer count as copies.
+    /// Returns the number of deleted blobs.
+    pub fn scrub(&self) -> usize {
+        let mut seen = BTreeSet::new();
+        let mut deleted = 0;
+        for source in self.images() {
+            let unseen = source.entry.blobs().filter(|blob| seen.insert(source.dir.join(blob.hex())));
+            deleted += unseen.filter(|blob| source.discard_if_damaged(blob)).count();
+        }
+        deleted
+    }
+
+    fn images(&self) -> impl Iterator<Item = StoredSource> + use<> {
+        children(&self.dir).flat_map(|dir| children(&dir)).filter_map(|path| StoredSource::read(&path))
     }
 
     /// Removes images, and all blobs that no image needs. Files younger than `min_age` stay, because their upload may
@@ -202,7 +218,12 @@ impl StoredSource {
     fn discard_if_damaged(&self, digest: &Digest) -> bool {
         let path = self.dir.join(digest.hex());
         let is_intact = File::open(&path).and_then(|file| blob::copy_verified(file, io::sink(), digest));
-        matches!(is_intact, Ok(false)) && fs::remove_file(path).is_ok()
+        let is_damaged = match is_intact {
+            Ok(is_intact) => !is_intact,
+            // A bad sector or a wrong checksum. Other errors say nothing about the file.
+            Err(error) => Errno::from_io_error(&error) == Some(Errno::IO),
+        };
+        is_damaged && fs::remove_file(path).is_ok()
     }
 }
 

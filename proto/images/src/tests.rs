@@ -110,3 +110,16 @@ fn sender_discards_a_damaged_layer_that_the_receiver_rejects() {
     served.join().unwrap().unwrap();
     assert_eq!((sender.list(), receiver.list()), (vec![], vec![]));
 }
+
+#[test]
+fn scrub_leaves_only_the_intact_images() {
+    let (store, dir) = store();
+    Image::new(&["base", "one"]).add_to(&store, &key("prod", "1")).unwrap();
+    Image::new(&["base", "two"]).add_to(&store, &key("prod", "2")).unwrap();
+    assert_eq!(store.scrub(), 0);
+
+    std::fs::write(dir.path().join("prod").join(digest_of(b"two").hex()), "damaged").unwrap();
+    assert_eq!(store.scrub(), 1);
+    assert_eq!(Vec::from_iter(store.list().into_iter().map(|image| image.key)), [key("prod", "1")]);
+    assert_eq!(Image::new(&["base", "two"]).add_to(&store, &key("prod", "2")).unwrap(), 1);
+}

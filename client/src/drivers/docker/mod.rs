@@ -204,6 +204,7 @@ impl DockerDriver {
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_orphans()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_dangling()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_unused()));
+        tokio::spawn(token.clone().run_until_cancelled_owned(shared.images.clone().scrub_copies()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().maintain_networks()));
         DockerDriver { shared, _background_tasks: token.drop_guard() }
     }

@@ -27,6 +27,10 @@ const ARCHIVE_PART_BYTES: usize = 256 << 10;
 /// Saving an image needs space for Docker's temporary files, the archive and the copy.
 const SAVE_SPACE_FACTOR: u64 = 3;
 
+/// The first scrub follows each start, because a power loss can damage files. The node's tasks start before it.
+const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(120);
+const SCRUB_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+
 /// The directories of the system's containerd, and of the one that Docker starts below its own directory.
 const CONTAINERD_ROOTS: [&str; 2] = ["/var/lib/containerd", "containerd/daemon"];
 const CONTAINERD_BLOBS: &str = "io.containerd.content.v1.content/blobs/sha256";
@@ -81,6 +85,20 @@ impl Images {
     ) -> io::Result<T> {
         let store = self.0.copies.store.clone();
         spawn_blocking(move || work(&store)).await?
+    }
+
+    /// Periodically deletes the damaged layers, which the leader then has copied again. Never returns.
+    pub async fn scrub_copies(self) {
+        tokio::time::sleep(FIRST_SCRUB_DELAY).await;
+        loop {
+            if let Ok(layers @ 1..) = self.in_store(|store| Ok(store.scrub())).await {
+                tracing::warn!(
+                    layers,
+                    "deleted damaged layers of images; check the disk of the data directory"
+                );
+            }
+            tokio::time::sleep(SCRUB_INTERVAL).await;
+        }
     }
 
     #[must_use]
