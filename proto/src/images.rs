@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::Container;
+use crate::model::{Container, Pull};
 
 /// Starts the name of an image that `minijob run` has built and uploaded. No registry has that name.
 pub const BUILT_PREFIX: &str = "minijob.internal/";
+
+/// Separates the tag of an image that has no digest from Docker's ID for it.
+const LOCAL_SEPARATOR: &str = "@docker:";
 
 /// How long an image stays after its upload, and after the last job has stopped using it.
 pub const UNUSED_RETENTION: Duration = Duration::from_secs(3600);
@@ -23,6 +26,7 @@ pub struct Digest(String);
 pub struct ImageKey {
     pub namespace: String,
     /// A name with a digest. For a built image, that is the digest of its configuration.
+    /// For an image that was built or loaded on a node, it is Docker's ID at the job's submission.
     pub reference: String,
 }
 
@@ -88,11 +92,22 @@ impl fmt::Display for Digest {
 }
 
 impl ImageKey {
-    /// Returns `None` if the container runs whatever its tag refers to on each node.
+    /// Returns `None` if the submission has found no image for the tag, or if the pull policy rules out a copy.
     #[must_use]
     pub fn of(namespace: &str, container: &Container) -> Option<Self> {
-        let reference = container.reference();
-        reference.contains('@').then(|| Self { namespace: namespace.to_owned(), reference })
+        let mut reference = container.reference();
+        if !reference.contains('@') {
+            let id = container.local.as_ref()?.id.as_ref().filter(|_| container.pull == Pull::Missing)?;
+            reference = format!("{reference}{LOCAL_SEPARATOR}{}", id.strip_prefix(Digest::PREFIX)?);
+        }
+        Some(Self { namespace: namespace.to_owned(), reference })
+    }
+
+    /// Returns Docker's ID for an image that was built or loaded on a node.
+    #[must_use]
+    pub fn local_id(&self) -> Option<String> {
+        let (_, hex) = self.reference.split_once(LOCAL_SEPARATOR)?;
+        Some(format!("{}{hex}", Digest::PREFIX))
     }
 
     /// Returns the key of an image that was built for a job.

@@ -5,7 +5,7 @@ jobs:
   - name: db-check-bucket
     type: batch
     rerun: true
-    # Build the Dockerfile on every node, or push it to your registry and name it here and in restore.yml.
+    # Build the Dockerfile on the nodes, or push it to your registry and name it here and in restore.yml.
     image: &image localhost/postgres-ha:17
     args: [python3, /recipe/member.py, check-configuration]
     restart: {attempts: 0}

@@ -69,7 +69,7 @@ impl Hub {
         self.call(node, v1::AgentRequest { kind: Some(kind), ..Default::default() }, LIST_TIMEOUT).await
     }
 
-    /// Copies an image from the first node that has it to a node that is about to run it.
+    /// Copies an image from the store of another node, or else from its Docker daemon, to a node that is about to run it.
     ///
     /// # Errors
     /// `not_found` if no node has a copy, or if no job of the namespace could use it on that node.
@@ -79,11 +79,31 @@ impl Hub {
         key: &ImageKey,
         architecture: &str,
     ) -> Result<(), Error> {
-        let mut failure = Error::not_found("no node that is up has a copy");
         let state = self.cluster().snapshot();
         let used = copies::used_images(&state).remove(key).filter(|used| used.runners(&state).contains(&to));
         let holders =
             used.iter().flat_map(|used| used.holders(&state, key)).filter(|node| *node != to).collect();
+        let mut copied = self.copy_from_first(holders, to, key, architecture).await;
+
+        // The first allocation of a job can be placed before any node has stored its image.
+        let origins = used.map(|used| used.origins(&state, key)).unwrap_or_default();
+        for origin in origins.into_iter().filter(|node| *node != to) {
+            let has_no_copy = copied.as_ref().is_err_and(|error| error.kind == Kind::NotFound);
+            if has_no_copy && self.save_image(key, origin).await.is_ok() {
+                copied = self.copy_from_first(vec![origin], to, key, architecture).await;
+            }
+        }
+        copied
+    }
+
+    async fn copy_from_first(
+        &self,
+        holders: Vec<NodeId>,
+        to: NodeId,
+        key: &ImageKey,
+        architecture: &str,
+    ) -> Result<(), Error> {
+        let mut failure = Error::not_found("no node that is up has a copy");
 
         let is_wanted =
             |image: &StoredImage| image.key == *key && (key.is_built() || image.architecture == architecture);

@@ -161,6 +161,35 @@ fn pulled_image_fails_over_without_its_registry() {
     world.wait_healthy_on(without_copy);
 }
 
+#[test]
+fn image_of_one_node_starts_on_the_others_and_outlives_that_node() {
+    const IMAGE: &str = "localhost/web:1";
+    let mut world = World::start(3);
+    let build = |page: &str| {
+        let config = json!({"Cmd": ["sh", "-c", format!("echo -n {page} >/page; exec sleep 1000")]});
+        world.nodes[0].image(IMAGE, &config);
+    };
+    world.write("web.yml", &format!("name: web\nimage: {IMAGE}\nstop_timeout: 1s\n{SETTINGS}"));
+    world.run("node cordon n0", 0);
+    world.run("node cordon n2", 0);
+
+    build("first");
+    world.run("run app/web.yml", 0);
+    assert_eq!(world.page(), "first");
+
+    build("second");
+    assert!(world.run("run app/web.yml", 0).stdout.contains("the tag has moved on node n0"));
+    world.run("run --pull app/web.yml", 0);
+    assert_eq!(world.page(), "second");
+
+    world.cluster.kill_node(0);
+    world.wait_for_copies(&[2], 2);
+    world.run("node uncordon n2", 0);
+    world.cluster.kill_node(1);
+    world.wait_healthy_on("n2");
+    assert_eq!(world.page(), "second");
+}
+
 /// The containerd store cannot save a pulled layer that it already had from a loaded image. It also keeps an image that
 /// it could not unpack.
 #[test]

@@ -139,6 +139,10 @@ impl Shared {
     ) -> Result<Container> {
         if let Some(key) = image_key(container) {
             let tag = copy_tag(&key);
+            // The node's own image comes first, because the user may have built it there since.
+            if key.local_id().is_some() && self.has_image(client, container).await? {
+                return Ok(container.clone());
+            }
             if key.is_built() || self.daemon.optional(client.inspect_image(&tag).await)?.is_some() {
                 return Ok(with_local_image(container.clone(), tag));
             }
@@ -150,7 +154,7 @@ impl Shared {
             container.settings.pull = Pull::Missing;
         }
 
-        let Some(id) = container.settings.local.as_ref().and_then(|local| local.id.clone()) else {
+        let Some(id) = pinned_id(&container).cloned() else {
             return Ok(container);
         };
         if self.daemon.optional(client.inspect_image(tag).await)?.and_then(|it| it.id).as_ref() == Some(&id) {
@@ -246,6 +250,12 @@ impl Shared {
 
 fn image_key(container: &Container) -> Option<ImageKey> {
     ImageKey::of(namespaces::of(&container.job), &container.settings)
+        .filter(|_| pinned_id(container).is_none())
+}
+
+/// Returns the ID of the local image that this node runs even after its tag has moved.
+pub(super) fn pinned_id(container: &Container) -> Option<&String> {
+    container.settings.local.as_ref().filter(|local| local.is_pinned)?.id.as_ref()
 }
 
 fn with_local_image(mut container: Container, name: String) -> Container {

@@ -82,7 +82,9 @@ fn adapt_to_one_off(container: &mut Container, one_off: OneOff) {
 
 /// Passes the permissions of the job's namespace to the driver, and the image that is pinned on this node.
 pub fn apply_permissions(container: &mut Container, node: &NodeSettings) {
-    container.settings.local.take_if(|local| !local.is_pinned || local.node != node.node.name);
+    if let Some(local) = &mut container.settings.local {
+        local.is_pinned &= local.node == node.node.name;
+    }
     if container.settings.digest.is_some() {
         // The content of a digest never changes, and a rollback must not depend on the registry.
         container.mark_pulled();

@@ -94,7 +94,11 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
         |tag: &Tag| Lookup { registry: tag.needs_registry().then(|| Err(no_docker.to_owned())), local: None };
     let mut lookups: Vec<Lookup> = tags.iter().map(unresolved).collect();
     let (state, deadline) = (call.cluster.snapshot(), Instant::now() + DIGEST_TIMEOUT);
-    let nodes = images::resolver_nodes(&state, job, DIGEST_NODES);
+    let mut nodes = images::resolver_nodes(&state, job, usize::MAX);
+    if let Some((_, others)) = nodes.split_first_mut() {
+        others
+            .sort_by_cached_key(|node| tags.iter().all(|tag| tag.builder() != Some(&state.node_name(*node))));
+    }
     let login = |image: &str| {
         let (id, login) = state.registry_login(&job.key.namespace, image)?;
         call.context.secret_store.login(&state, id, login).ok()
@@ -103,14 +107,21 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
         // The tags of an arbitrary node say nothing about the job.
         let is_own =
             number == 0 && (nodes.len() == 1 || images::own_nodes(&state, job).any(|own| own == node));
-        let own_name = state.nodes.get(&node).filter(|_| is_own).map(|node| &node.identity.name);
+        let name = state.node_name(node);
+        let asks_registry = number < DIGEST_NODES;
         let is_open = |lookup: &Lookup| {
-            matches!(lookup.registry, Some(Err(_))) && !lookup.local.as_ref().is_some_and(LocalTag::is_built)
+            asks_registry
+                && matches!(lookup.registry, Some(Err(_)))
+                && !lookup.local.as_ref().is_some_and(LocalTag::is_built)
         };
-        let open: Vec<_> = tags.iter().zip(&mut lookups).filter(|(_, it)| is_own || is_open(it)).collect();
+        let open: Vec<_> = tags
+            .iter()
+            .zip(&mut lookups)
+            .filter(|(tag, it)| is_own || is_open(it) || tag.seeks_build_on(&name, it))
+            .collect();
         let remaining = deadline.saturating_duration_since(Instant::now());
         if open.is_empty() || remaining.is_zero() {
-            break;
+            continue;
         }
         let requested = open.iter().map(|(tag, lookup)| read_digests::Image {
             name: tag.image.clone(),
@@ -119,16 +130,14 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
                 .clone()
                 .or_else(|| login(&tag.image))
                 .map(|Auth { username, password }| v1::Auth { username, password }),
-            local_only: lookup.registry.is_none(),
+            local_only: lookup.registry.is_none() || !asks_registry,
         });
         let kind = agent_request::Kind::Digests(v1::ReadDigests { images: requested.collect() });
         let request = call.agent_read(kind);
         let response = tokio::time::timeout(remaining, call.context.hub.call(node, request, remaining)).await;
         for (tag, lookup) in open {
             match (&response, &mut lookup.registry) {
-                (Ok(Ok(agent_response::Kind::Digests(found))), _) => {
-                    merge(lookup, &tag.image, found, own_name)
-                }
+                (Ok(Ok(agent_response::Kind::Digests(found))), _) => merge(lookup, tag, found, &name, is_own),
                 // A later node gets only the remaining time, so its timeout must not hide the registry's error.
                 (Ok(Err(error)), Some(Err(reason))) if reason.as_str() == no_docker => {
                     reason.clone_from(&error.message);
@@ -140,16 +149,20 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
     lookups
 }
 
-/// Adds a node's response for one image. `own_name` is the name of that node, if it is the job's.
-fn merge(lookup: &mut Lookup, image: &str, found: &v1::Digests, own_name: Option<&String>) {
+/// Adds a node's response for one image. `is_own` says whether that node is the job's.
+fn merge(lookup: &mut Lookup, tag: &Tag, found: &v1::Digests, node: &String, is_own: bool) {
+    let image = &tag.image;
     let is_valid = |digest: &&String| ImageName::parse(&format!("{image}@{digest}")).is_ok();
     let resolved = found.resolved.get(image).filter(is_valid).cloned().map(Ok);
     let answer = resolved.or_else(|| found.failed.get(image).cloned().map(Err));
     lookup.registry = answer.or(lookup.registry.take());
-    if let (Some(node), Some(local)) = (own_name, found.local.get(image)) {
+    if let Some(local) = found.local.get(image) {
         let id = local.id.as_ref().filter(is_valid).cloned();
         let digests = local.digests.iter().filter(is_valid).cloned().collect();
-        lookup.local = Some(LocalTag { node: node.clone(), id, digests, is_running: local.is_running });
+        let local = LocalTag { node: node.clone(), id, digests, is_running: local.is_running };
+        if is_own || (local.is_built() && tag.seeks_build_on(node, lookup)) {
+            lookup.local = Some(local);
+        }
     }
 }
 

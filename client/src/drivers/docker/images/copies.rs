@@ -54,6 +54,7 @@ pub(super) struct Copies {
 pub struct Wanted {
     pub progress: watch::Sender<Progress>,
     turn: tokio::sync::Mutex<()>,
+    saving: tokio::sync::Mutex<()>,
 }
 
 impl Copies {
@@ -214,13 +215,15 @@ impl Images {
 
     /// Copies an image from Docker to the store, if the namespace may run it on this node. Otherwise the error is `NotFound`.
     pub async fn save_copy(&self, client: &Docker, key: ImageKey) -> io::Result<()> {
-        let found = match client.inspect_image(&copy_tag(&key)).await {
-            Err(_) => client
-                .inspect_image(&key.reference)
-                .await
-                .map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))?,
-            Ok(found) => found,
-        };
+        // Several nodes may ask for the image at once.
+        let wanted = self.want(&key);
+        let _turn = wanted.saving.lock().await;
+        let stored_key = key.clone();
+        if self.in_store(move |store| Ok(store.get(&stored_key).is_some())).await? {
+            return Ok(());
+        }
+
+        let found = find_in_docker(client, &key).await?;
         if !self.is_open_to(found.id.as_deref().unwrap_or_default(), &key.namespace).await {
             return Err(io::Error::new(io::ErrorKind::NotFound, "the namespace has not pulled the image"));
         }
@@ -278,6 +281,21 @@ impl Images {
         let file = file.into_std().await;
         spawn_blocking(move || SavedImage::open(file)).await?
     }
+}
+
+async fn find_in_docker(client: &Docker, key: &ImageKey) -> io::Result<ImageInspect> {
+    let names = match key.local_id() {
+        // Each build of a tag has another ID, also after the rebuild of a node.
+        Some(id) => vec![copy_tag(key), id, key.name().to_owned()],
+        None => vec![copy_tag(key), key.reference.clone()],
+    };
+
+    for name in names {
+        if let Ok(found) = client.inspect_image(&name).await {
+            return Ok(found);
+        }
+    }
+    Err(io::Error::new(io::ErrorKind::NotFound, "Docker does not have the image"))
 }
 
 /// Returns `None` with the classic image store, or if containerd's files are elsewhere.

@@ -27,7 +27,7 @@ pub struct Tag {
 pub struct Lookup {
     /// The registry's digest, or the reason why it is unknown. `None` if the registry was not asked.
     pub registry: Option<Result<String, String>>,
-    /// `None` if the job has no node yet, or if that node did not answer.
+    /// The tag on the job's node, or else on a node that has built it. `None` if no such node has answered.
     pub local: Option<LocalTag>,
 }
 
@@ -102,6 +102,23 @@ impl Tag {
     #[must_use]
     pub fn is_always_pulled(&self) -> bool {
         self.policy == Pull::Always
+    }
+
+    /// Returns the name of the node whose image the job got, if that image has no digest.
+    #[must_use]
+    pub fn builder(&self) -> Option<&String> {
+        let local = self.current.as_ref().filter(|pin| pin.digest.is_none())?.local.as_ref()?;
+        local.id.as_ref().map(|_| &local.node)
+    }
+
+    /// Returns whether to look for a build on a node that does not run the job. Its tag may be left from long ago, so it
+    /// counts only if neither the job's node nor the registry has the image.
+    #[must_use]
+    pub fn seeks_build_on(&self, node: &String, lookup: &Lookup) -> bool {
+        let is_found = matches!(lookup.registry, Some(Ok(_)))
+            || lookup.local.as_ref().is_some_and(|local| local.id.is_some());
+        let may_change = self.is_new() || self.pulls || self.builder() == Some(node);
+        self.policy == Pull::Missing && may_change && !is_found
     }
 
     /// Returns whether to ask the registry. Docker Hub counts each lookup toward its pull limit, so it is asked only

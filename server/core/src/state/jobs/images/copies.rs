@@ -121,6 +121,23 @@ impl ImageUse {
         if key.is_built() { docker_nodes(state).into_iter().collect() } else { self.runners(state) }
     }
 
+    /// Returns the holders whose Docker daemons should have the image, beginning with the node on which it was built.
+    #[must_use]
+    pub fn origins(&self, state: &State, key: &ImageKey) -> Vec<NodeId> {
+        let is_builder = |node: &NodeId| {
+            let users = self.jobs.iter().flat_map(|job| containers(job)).filter(|it| it.digest.is_none());
+            let mut builds = users.filter_map(|container| container.local.as_ref());
+            builds.any(|build| {
+                build.id.is_some() && build.id == key.local_id() && build.node == state.node_name(*node)
+            })
+        };
+
+        let (mut origins, others): (Vec<_>, Vec<_>) =
+            self.holders(state, key).into_iter().partition(is_builder);
+        origins.extend(others.into_iter().filter(|node| self.ran_on.contains(node)));
+        origins
+    }
+
     /// Returns the alternative steps that add one copy, best first. There are none if no copy is missing.
     #[must_use]
     pub fn next_steps(&self, state: &State, key: &ImageKey, inventory: &Inventory) -> Vec<Step> {
@@ -136,7 +153,10 @@ impl ImageUse {
         }
 
         let Some(from) = nodes.iter().copied().find(has_copy) else {
-            return self.ran_on.intersection(&nodes).copied().map(Step::Save).collect();
+            let has_started = !self.ran_on.is_empty();
+            let origins =
+                self.origins(state, key).into_iter().filter(|node| has_started && nodes.contains(node));
+            return origins.map(Step::Save).collect();
         };
         let targets = rank(state, key, &self.runners(state), inventory, Some(from));
         targets.into_iter().filter(|node| nodes.contains(node)).map(|to| Step::Copy { from, to }).collect()
