@@ -35,6 +35,8 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// The limit on the header of a request, and on the buffer of an HTTP/1.1 connection or an HTTP/2 stream.
 pub(super) const BUFFER_BYTES: usize = 64 << 10;
 const MAX_STREAMS: u32 = 128;
+/// The kernel would otherwise take megabytes for a client that reads nothing, and each would be compressed and encrypted.
+const MAX_UNSENT_BYTES: u32 = 128 << 10;
 
 /// The other end of a connection. Each request in progress holds a reference.
 #[derive(Debug)]
@@ -145,6 +147,7 @@ impl Ingress {
         sockopt::set_socket_keepalive(&socket, true)?;
         sockopt::set_tcp_keepidle(&socket, KEEPALIVE_IDLE)?;
         sockopt::set_tcp_user_timeout(&socket, STALL_TIMEOUT.as_millis() as u32)?;
+        socket2::SockRef::from(&socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
 
         // A silent connection gets no buffers.
         within(FIRST_REQUEST_TIMEOUT, socket.readable()).await?;
