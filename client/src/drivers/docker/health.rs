@@ -1,9 +1,17 @@
 //! Reads the result of a container's own health check, which Docker runs.
 
+use std::time::Duration;
+
 use bollard::models::{ContainerInspectResponse, HealthStatusEnum};
+use proto::time::Timestamp;
 
 use super::{AttemptId, Health, Refused, Reply, Shared, unavailable};
 use crate::drivers::RefusalKind;
+
+/// Docker's default for both the interval and the timeout of a check.
+const DEFAULT_PERIOD: Duration = Duration::from_secs(30);
+/// A busy daemon may run a check this much too late.
+const MAX_DELAY: Duration = Duration::from_secs(60);
 
 impl Shared {
     pub(super) async fn query_health(&self, id: AttemptId) -> Reply<Health> {
@@ -11,8 +19,28 @@ impl Shared {
         let unknown =
             || Refused { kind: RefusalKind::Unknown, message: format!("no container found for {id}") };
         let inspected = self.inspect(&client, &id).await.map_err(unavailable)?;
+        if inspected.as_ref().is_some_and(|inspected| is_outdated(inspected, proto::time::now())) {
+            let message = "Docker has stopped running the health check; restart the task".to_owned();
+            return Ok(Err(Refused { kind: RefusalKind::Unknown, message }));
+        }
         Ok(inspected.as_ref().map(from_inspect).ok_or_else(unknown))
     }
+}
+
+/// Returns whether a passing result is too old. With `live-restore`, Docker 20.10 runs no checks after its restart.
+fn is_outdated(inspected: &ContainerInspectResponse, now: Timestamp) -> bool {
+    let log = inspected.state.as_ref().and_then(|state| state.health.as_ref()?.log.as_ref());
+    let Some(ended) = log.and_then(|log| super::state::parse_time(log.last()?.end.as_ref())) else {
+        return false;
+    };
+
+    let check = inspected.config.as_ref().and_then(|config| config.healthcheck.clone()).unwrap_or_default();
+    let period = |nanos: Option<i64>| match nanos {
+        Some(nanos @ 1..) => Duration::from_nanos(nanos.unsigned_abs()),
+        _ => DEFAULT_PERIOD,
+    };
+    let max_age = period(check.interval) + period(check.timeout) + MAX_DELAY;
+    from_inspect(inspected) == Health::Healthy && now.since(Timestamp(ended)) > max_age
 }
 
 pub(super) fn from_inspect(inspected: &ContainerInspectResponse) -> Health {
@@ -45,12 +73,20 @@ mod tests {
         let result = |(output, code): &(&str, i64)| HealthcheckResult {
             output: Some((*output).to_owned()),
             exit_code: Some(*code),
+            end: Some("2026-01-01T01:00:00.123456789+01:00".into()),
             ..HealthcheckResult::default()
         };
         let log = Some(outputs.iter().map(result).collect());
         let health = status.map(|status| Wire { status: Some(status), log, ..Wire::default() });
         let state = Some(ContainerState { health, ..ContainerState::default() });
         ContainerInspectResponse { state, ..ContainerInspectResponse::default() }
+    }
+
+    #[test]
+    fn passing_result_expires() {
+        let passing = container(Some(HealthStatusEnum::HEALTHY), &[("fine", 0)]);
+        let times = ["2026-01-01T00:01:00Z", "2026-01-01T00:03:00Z"];
+        assert_eq!(times.map(|now| is_outdated(&passing, now.parse().unwrap())), [false, true]);
     }
 
     #[test]
