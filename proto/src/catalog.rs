@@ -31,6 +31,9 @@ pub const TURNED_OFF: &str = "turned off with `names: false` in agent.yml";
 /// Starts the name of the node condition about another node that cannot be reached. That node's name follows.
 pub const UNREACHABLE_PREFIX: &str = "names.unreachable.";
 
+/// The number of nodes that keep a link to a node even if no task uses it. They precede it in the order of the IDs.
+pub const NEIGHBORS: usize = 3;
+
 /// The cause in the message of such a condition if the link has failed twice within a minute.
 pub const FLAPPING_LINK: &str = "the link fails repeatedly";
 

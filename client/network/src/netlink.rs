@@ -18,6 +18,10 @@ const NLMSG_ERROR: u16 = 2;
 const NLM_F_REQUEST: u16 = 1;
 const NLA_F_NESTED: u16 = 0x8000;
 const NFPROTO_IPV4: u8 = 2;
+const NFNL_SUBSYS_NFTABLES: u16 = 10;
+const NFNL_MSG_BATCH_BEGIN: u16 = 0x10;
+const NFNL_MSG_BATCH_END: u16 = 0x11;
+pub(crate) const NLM_F_ACK: u16 = 0x4;
 
 /// Opens a non-blocking socket that receives the multicast groups in the bit mask. `None` is the routing protocol.
 pub(crate) fn open(protocol: Option<Protocol>, groups: u32) -> io::Result<OwnedFd> {
@@ -62,6 +66,12 @@ pub(crate) fn netfilter_message_for(
     message(kind, flags, &body)
 }
 
+/// Encodes an nftables transaction. Only its last message should have [`NLM_F_ACK`].
+pub(crate) fn transaction(messages: &[Vec<u8>]) -> Vec<u8> {
+    let marker = |kind| netfilter_message(kind, 0, NFNL_SUBSYS_NFTABLES, &[]);
+    [marker(NFNL_MSG_BATCH_BEGIN), messages.concat(), marker(NFNL_MSG_BATCH_END)].concat()
+}
+
 pub(crate) fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
     // `nlmsghdr` ends with a sequence number and a port ID, which may both be 0.
     let length = (HEADER_BYTES + body.len()) as u32;
@@ -74,6 +84,10 @@ pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let mut bytes = [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
     bytes.resize(bytes.len().next_multiple_of(ALIGNMENT), 0);
     bytes
+}
+
+pub(crate) fn text(kind: u16, text: &str) -> Vec<u8> {
+    attribute(kind, format!("{text}\0").as_bytes())
 }
 
 pub(crate) fn nested(kind: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
@@ -96,14 +110,17 @@ pub(crate) fn find<'m>(body: &'m [u8], path: &[u16]) -> Option<&'m [u8]> {
     path.iter().copied().try_fold(body.get(NETFILTER_HEADER_BYTES..)?, find_attribute)
 }
 
-pub(crate) fn find_attribute(mut attributes: &[u8], wanted: u16) -> Option<&[u8]> {
-    loop {
+pub(crate) fn find_attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+    attributes(bytes).find(|(kind, _)| *kind == wanted).map(|(_, value)| value)
+}
+
+/// Returns the type and the value of each attribute.
+pub(crate) fn attributes(mut attributes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
         let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
         let value = attributes.get(ATTRIBUTE_HEADER_BYTES..length)?;
         let kind = u16::from_ne_bytes([attributes[2], attributes[3]]) & !NLA_F_NESTED;
-        if kind == wanted {
-            return Some(value);
-        }
-        attributes = attributes.get(length.next_multiple_of(ALIGNMENT)..)?;
-    }
+        attributes = attributes.get(length.next_multiple_of(ALIGNMENT)..).unwrap_or_default();
+        Some((kind, value))
+    })
 }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use client_core::names::{CopyStatus, CopyStatuses, LocalAlloc};
@@ -17,6 +18,9 @@ use tokio::time::Instant;
 /// The agent confirms the catalog every second.
 const CONFIRMATION_VALIDITY: Duration = Duration::from_secs(3);
 
+/// A large cluster has thousands of addresses. Clones are compared by their pointers.
+pub type Addresses = Arc<BTreeSet<Ipv4Addr>>;
+
 #[derive(Debug)]
 pub struct Tables {
     pub node: NodeId,
@@ -26,7 +30,7 @@ pub struct Tables {
     /// The allocations on this node that have not ended, including batch and one-off allocations.
     pub allocs: watch::Sender<BTreeMap<AllocId, LocalAlloc>>,
     /// The live addresses in the firewall rules. `None` until this process has installed the rules.
-    pub installed: watch::Sender<Option<BTreeSet<Ipv4Addr>>>,
+    pub installed: watch::Sender<Option<Addresses>>,
     /// Messages by the name of their problem. The agent reports them as node conditions.
     pub problems: watch::Sender<BTreeMap<String, String>>,
     pub traffic: UnreportedTraffic,

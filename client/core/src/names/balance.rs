@@ -76,9 +76,22 @@ impl Routes {
         }
     }
 
-    /// Returns the nodes that had a copy at the last refresh.
-    pub fn hosts(&self) -> impl Iterator<Item = NodeId> {
-        self.hosts.keys().copied()
+    /// Returns whether a node had a copy at the last refresh.
+    #[must_use]
+    pub fn has_copies(&self, node: NodeId) -> bool {
+        self.hosts.contains_key(&node)
+    }
+
+    #[must_use]
+    pub fn has_statuses(&self, node: NodeId) -> bool {
+        self.announced.contains_key(&node)
+    }
+
+    /// Returns the groups whose copy on this node claims to be the primary.
+    pub fn claims_on(&self, node: NodeId) -> impl Iterator<Item = &GroupKey> {
+        let claims =
+            self.announced.get(&node).into_iter().flatten().filter(|(_, status)| status.claims_primary());
+        claims.filter_map(move |(id, _)| Some(&**self.hosts.get(&node)?.get(id)?))
     }
 
     /// Visits the groups in `changed`, and those that [`Self::set_statuses`] has affected since the last call.
@@ -394,7 +407,7 @@ mod tests {
                 let has_candidate = |it: &Ipv4Addr| catalog.target(*it).is_some_and(|it| !routes.candidates(&catalog, it).is_empty());
                 prop_assert_eq!(&live, &(0..12).map(Ipv4Addr::from_bits).filter(has_candidate).collect());
                 let hosts: BTreeSet<_> = catalog.groups().values().flat_map(|it| it.copies.values()).map(|it| it.node).collect();
-                prop_assert_eq!(routes.hosts().collect::<BTreeSet<_>>(), hosts);
+                prop_assert_eq!(routes.hosts.keys().copied().collect::<BTreeSet<_>>(), hosts);
             }
         }
     }

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod balance;
 mod cluster_network;
+pub mod interest;
 pub mod local;
 pub mod lookup;
 pub mod resolve;

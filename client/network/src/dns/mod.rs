@@ -23,6 +23,7 @@ use self::message::Request;
 use self::resolver::Resolver;
 use self::upstream::{read_frame, write_frame};
 use crate::callers::{Flow, Origin, Protocol};
+use crate::peers::Peers;
 use crate::tables::Tables;
 
 /// The port is fixed, so that only one agent in a network namespace can bind it and manage the firewall rules.
@@ -65,13 +66,13 @@ pub fn bind() -> io::Result<Sockets> {
 ///
 /// # Errors
 /// If the sockets cannot be registered with the runtime.
-pub async fn serve(tables: Arc<Tables>, Sockets { udp, tcp }: Sockets) -> io::Result<()> {
+pub async fn serve(tables: Arc<Tables>, peers: Arc<Peers>, Sockets { udp, tcp }: Sockets) -> io::Result<()> {
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
     let udp = Arc::new(UdpSocket::from_std(udp)?);
     let tcp = TcpListener::from_std(tcp)?;
 
-    let resolver = Arc::new(Resolver::new(tables));
+    let resolver = Arc::new(Resolver::new(tables, peers));
     let refresh = async {
         loop {
             sleep(REFRESH_INTERVAL).await;

@@ -13,6 +13,7 @@ use super::message::Request;
 use super::upstream::forward;
 use crate::callers::{Flow, Origin, Protocol, START_TIMEOUT};
 use crate::firewall::RANGE_PROBLEM;
+use crate::peers::Peers;
 use crate::resolv_conf::{DNS_PORT, MAX_SERVERS, ResolvConf, docker_servers};
 use crate::tables::Tables;
 
@@ -23,6 +24,7 @@ const MAX_EARLIER_DOMAINS: usize = 4;
 #[derive(Debug)]
 pub(super) struct Resolver {
     tables: Arc<Tables>,
+    peers: Arc<Peers>,
     /// The host's configuration, with the name servers that containers would get from Docker.
     host: watch::Sender<ResolvConf>,
     /// The host's earlier first search domains, newest first. A container keeps the one that it has started with.
@@ -31,9 +33,10 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
-    pub(super) fn new(tables: Arc<Tables>) -> Self {
+    pub(super) fn new(tables: Arc<Tables>, peers: Arc<Peers>) -> Self {
         Self {
             tables,
+            peers,
             host: watch::Sender::new(read_configuration()),
             earlier_domains: watch::Sender::default(),
             requests: Pool::new("DNS requests", MAX_REQUESTS),
@@ -91,8 +94,14 @@ impl Resolver {
             {
                 request.error(ResponseCode::ServFail)
             }
-            Resolution::Address(address) => request.answer(address),
-            Resolution::Addresses(addresses) => request.answer_all(&addresses, protocol),
+            Resolution::Address(address) => {
+                self.peers.prepare(address).await;
+                request.answer(address)
+            }
+            Resolution::Addresses(addresses) => {
+                futures::future::join_all(addresses.iter().map(|address| self.peers.prepare(*address))).await;
+                request.answer_all(&addresses, protocol)
+            }
             Resolution::NeedsCaller => request.error(ResponseCode::ServFail),
             Resolution::NoSuchName => request.error(ResponseCode::NXDomain),
             Resolution::Foreign => forward(protocol, &self.upstreams(flow), bytes)
@@ -222,7 +231,8 @@ mod tests {
         let tables = Tables::new(NodeId(1));
         let entry = GroupEntry { address: Some(Ipv4Addr::new(198, 18, 0, 1)), ..GroupEntry::default() };
         tables.change_catalog(vec![Change::Group(group(), Some(entry))]);
-        Resolver::new(Arc::new(tables))
+        let tables = Arc::new(tables);
+        Resolver::new(tables.clone(), Arc::new(Peers::new(tables, None)))
     }
 
     fn start_container(resolver: &Resolver, id: u64, name_servers: &[&str]) {

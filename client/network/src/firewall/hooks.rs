@@ -7,14 +7,10 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use crate::netlink::{self, attribute, nested, netfilter_message};
+use crate::netlink::{self, NLM_F_ACK, attribute, nested, netfilter_message, text};
 
 // From `linux/netlink.h`, `linux/netfilter/nfnetlink.h` and `linux/netfilter/nf_tables.h`.
-const NLM_F_ACK: u16 = 0x4;
 const NLM_F_CREATE: u16 = 0x400;
-const NFNL_SUBSYS_NFTABLES: u16 = 10;
-const NFNL_MSG_BATCH_BEGIN: u16 = 0x10;
-const NFNL_MSG_BATCH_END: u16 = 0x11;
 const NFT_MSG_NEWTABLE: u16 = 0xa00;
 const NFT_MSG_NEWCHAIN: u16 = 0xa03;
 const NFT_MSG_NEWRULE: u16 = 0xa06;
@@ -41,7 +37,6 @@ const TABLE_NAME_ATTRIBUTE: u16 = 1;
 
 /// Creates the table. The kernel deletes it when the returned socket is closed.
 pub(super) fn hold() -> io::Result<OwnedFd> {
-    let text = |kind, text: &str| attribute(kind, format!("{text}\0").as_bytes());
     let number = |kind, number: u32| attribute(kind, &number.to_be_bytes());
 
     // During an upgrade, two processes have such a table.
@@ -59,13 +54,11 @@ pub(super) fn hold() -> io::Result<OwnedFd> {
     let rule = [table(), text(NFTA_RULE_CHAIN, "hold"), nested(NFTA_RULE_EXPRESSIONS, &[load_state])];
 
     let batch = [
-        netfilter_message(NFNL_MSG_BATCH_BEGIN, 0, NFNL_SUBSYS_NFTABLES, &[]),
         netfilter_message(NFT_MSG_NEWTABLE, 0, 0, &[table(), number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)]),
         netfilter_message(NFT_MSG_NEWCHAIN, NLM_F_CREATE, 0, &chain),
         netfilter_message(NFT_MSG_NEWRULE, NLM_F_CREATE | NLM_F_ACK, 0, &rule),
-        netfilter_message(NFNL_MSG_BATCH_END, 0, NFNL_SUBSYS_NFTABLES, &[]),
     ];
     let socket = netlink::open(Some(rustix::net::netlink::NETFILTER), 0)?;
-    netlink::request(&socket, &batch.concat(), &mut [0; 1024])?;
+    netlink::request(&socket, &netlink::transaction(&batch), &mut [0; 1024])?;
     Ok(socket)
 }

@@ -7,11 +7,11 @@ mod host;
 mod monitor;
 mod routes;
 mod rules;
+mod sets;
 mod udp;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ use self::monitor::Monitor;
 use self::routes::Routes;
 pub use self::rules::Ports;
 use self::rules::{Routing, TABLE};
-use crate::tables::Tables;
+use self::sets::Sets;
+use crate::tables::{Addresses, Tables};
 
 /// The name of the problem that the range overlaps a route.
 pub(crate) const RANGE_PROBLEM: &str = "service address range";
@@ -64,7 +65,7 @@ pub async fn check() -> Result<(), String> {
 
 /// Installs the rules and keeps them up to date. Never returns. When the future is dropped, the rules stay for the
 /// next process. Their redirects end after a few seconds if there is none.
-pub async fn run(tables: Arc<Tables>, ports: Ports, live: watch::Receiver<BTreeSet<Ipv4Addr>>) {
+pub async fn run(tables: Arc<Tables>, ports: Ports, live: watch::Receiver<Addresses>) {
     let (routing, current_routing) = watch::channel(None);
     tokio::join!(
         follow_routes(&tables, routing),
@@ -168,7 +169,7 @@ fn report(tables: &Tables, name: &str, effect: &str, outcome: io::Result<()>) ->
 struct Installed {
     host: Host,
     routing: Routing,
-    live: BTreeSet<Ipv4Addr>,
+    live: Addresses,
     /// When the lease was last renewed.
     renewed: Instant,
 }
@@ -179,7 +180,7 @@ async fn maintain_table(
     tables: &Tables,
     ports: Ports,
     mut routing: watch::Receiver<Option<Routing>>,
-    mut live: watch::Receiver<BTreeSet<Ipv4Addr>>,
+    mut live: watch::Receiver<Addresses>,
 ) {
     let _hooks = hooks::hold().inspect_err(
         |error| tracing::warn!(%error, "connections to services may not survive a firewall reload"),
@@ -195,9 +196,9 @@ async fn maintain_table(
                 let host = Host::prepare().map_err(io::Error::other)?;
                 report_name_servers(tables, &host);
                 let wanted = Installed { host, routing, live: wanted_live, renewed: Instant::now() };
-                let current = apply(installed.take(), wanted, ports, &monitor).await?;
+                let (current, sets) = apply(installed.take(), wanted, ports, &monitor).await?;
                 tables.installed.send_replace(Some(current.live.clone()));
-                installed = Some(current);
+                installed = Some((current, sets));
                 Ok(())
             };
             report(tables, "rules for service names", "cannot install the nftables rules", outcome.await);
@@ -209,7 +210,7 @@ async fn maintain_table(
             () = monitor.changed() => {
                 tracing::info!("restoring the nftables rules, which another program has changed");
                 // Two programs that restore their rules must not keep each other busy.
-                if installed.take().is_some_and(|old| old.renewed.elapsed() < SETTLE_DELAY) {
+                if installed.take().is_some_and(|(old, _)| old.renewed.elapsed() < SETTLE_DELAY) {
                     sleep(SETTLE_DELAY).await;
                 }
             }
@@ -220,30 +221,32 @@ async fn maintain_table(
 
 /// Updates the sets if nothing else has changed, and otherwise replaces the table.
 async fn apply(
-    old: Option<Installed>,
+    old: Option<(Installed, Sets)>,
     new: Installed,
     ports: Ports,
     monitor: &Monitor,
-) -> io::Result<Installed> {
-    if let Some(old) = old
+) -> io::Result<(Installed, Sets)> {
+    if let Some((old, sets)) = old
         && old.host == new.host
         && old.routing == new.routing
     {
-        let mut script = rules::change_live(&old.live, &new.live);
-        let is_due = old.renewed.elapsed() >= LEASE_INTERVAL;
-        if is_due {
-            script.push_str(&rules::renew_lease());
+        let is_changed = old.live != new.live;
+        if !is_changed && old.renewed.elapsed() < LEASE_INTERVAL {
+            return Ok((old, sets));
         }
-        // If the update fails, the table is replaced below.
-        if script.is_empty() || nft(&script).await.is_ok() {
-            return Ok(Installed { renewed: if is_due { new.renewed } else { old.renewed }, ..new });
+
+        let (added, removed) =
+            if is_changed { (&*new.live - &old.live, &*old.live - &new.live) } else { Default::default() };
+        match sets.update(&added, &removed).await {
+            Ok(()) => return Ok((new, sets)),
+            Err(error) => tracing::info!(%error, "cannot update the nftables sets; replacing the table"),
         }
     }
 
     nft(&rules::install(ports, &new.host, &new.routing, &new.live)).await?;
     // The notifications so far are about this process's own change.
     monitor.discard();
-    Ok(new)
+    Ok((new, Sets::open()?))
 }
 
 fn report_name_servers(tables: &Tables, host: &Host) {

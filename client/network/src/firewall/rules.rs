@@ -16,7 +16,7 @@ pub(super) const REFUSED_UDP: &str = "refused_udp";
 
 /// Redirects apply only while this set has elements, which expire unless the network process renews them.
 const LEASED: &str = "meta nfproto @lease";
-const LEASE_SECONDS: u32 = 6;
+pub(super) const LEASE_SECONDS: u64 = 6;
 const DNS: &str = "meta l4proto { tcp, udp } th dport 53";
 /// A UDP socket that gets the port of a recent one inherits its tracked connection, with or without a redirect. A
 /// separate zone keeps the redirected queries apart from all others.
@@ -108,7 +108,7 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
         mark = hash_expression(TASK_LEVEL),
         rules = rules.concat(),
         lease = lease_elements(),
-        live = change_live(&BTreeSet::new(), live),
+        live = live_elements(live),
     )
 }
 
@@ -127,18 +127,11 @@ pub(super) fn fallback_only(server: Ipv4Addr, uplinks: &BTreeSet<String>) -> Str
     )
 }
 
-pub(super) fn renew_lease() -> String {
-    format!("flush set inet {TABLE} lease\n{}", lease_elements())
-}
-
-pub(super) fn change_live(old: &BTreeSet<Ipv4Addr>, new: &BTreeSet<Ipv4Addr>) -> String {
-    let mut script = String::new();
-    for (verb, addresses) in [("add", new - old), ("delete", old - new)] {
-        if !addresses.is_empty() {
-            script.push_str(&format!("{verb} element inet {TABLE} live {}\n", set(addresses)));
-        }
+fn live_elements(live: &BTreeSet<Ipv4Addr>) -> String {
+    if live.is_empty() {
+        return String::new();
     }
-    script
+    format!("add element inet {TABLE} live {}\n", set(live))
 }
 
 fn lease_elements() -> String {

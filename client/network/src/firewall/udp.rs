@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use proto::catalog::Catalog;
 
-use super::command;
-use super::rules::{REFUSED_UDP, TABLE};
+use super::rules::REFUSED_UDP;
+use super::sets::Sets;
 use crate::tables::Tables;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -18,22 +18,21 @@ pub(super) async fn report_refused(tables: &Tables) {
         tokio::time::sleep(INTERVAL).await;
 
         // A missing table is reported by the task that installs it.
-        if let Ok(listing) = command::run(&format!("nft -n list set inet {TABLE} {REFUSED_UDP}"), "").await {
-            let problem = describe(&tables.catalog.borrow(), &destinations(&listing));
+        if let Ok(keys) = Sets::open().and_then(|sets| sets.into_keys(REFUSED_UDP)) {
+            let problem = describe(&tables.catalog.borrow(), &destinations(&keys));
             tables.set_problem("UDP to a service name", problem);
         }
     }
 }
 
-/// Finds the elements of the form `ADDRESS . PORT` in the output of `nft list set`.
-fn destinations(listing: &str) -> Vec<SocketAddrV4> {
-    let words: Vec<&str> = listing.split([' ', '\t', '\n', ',']).collect();
-    let element = |words: &[&str]| match words {
-        [address, ".", port] => Some(SocketAddrV4::new(address.parse().ok()?, port.parse().ok()?)),
-        _ => None,
+/// Each key has an address, a port and padding.
+fn destinations(keys: &[Vec<u8>]) -> Vec<SocketAddrV4> {
+    let element = |key: &Vec<u8>| {
+        let (address, rest) = key.split_first_chunk::<4>()?;
+        Some(SocketAddrV4::new((*address).into(), u16::from_be_bytes(*rest.first_chunk()?)))
     };
 
-    let mut found: Vec<SocketAddrV4> = words.windows(3).filter_map(element).collect();
+    let mut found: Vec<SocketAddrV4> = keys.iter().filter_map(element).collect();
     found.sort_unstable();
     found
 }
@@ -60,16 +59,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_are_read_from_the_listing() {
-        let empty = "set refused_udp {\n\t\ttype ipv4_addr . inet_service\n\t\ttimeout 10m\n";
-        let elements =
-            "\t\telements = { 198.18.0.7 . 8125 expires 9m59s,\n\t\t\t     198.18.0.2 . 514 expires 1s }";
-        let found = destinations(&format!("{empty}{elements}"));
+    fn elements_are_read_from_their_keys() {
+        let found = destinations(&[vec![198, 18, 0, 7, 31, 189, 0, 0], vec![198, 18, 0, 2, 2, 2, 0, 0]]);
 
         assert_eq!(
             Vec::from_iter(found.iter().map(ToString::to_string)),
             ["198.18.0.2:514", "198.18.0.7:8125"]
         );
-        assert_eq!(destinations(empty), []);
+        assert_eq!(destinations(&[]), []);
     }
 }

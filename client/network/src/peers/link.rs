@@ -144,10 +144,10 @@ impl Link {
         status.heard_at.elapsed() > LATE_AFTER || status.probe_error.is_some() || status.is_flapping()
     }
 
-    /// Returns whether the node has answered, or an attempt to reach it has failed.
-    pub(super) fn has_result(&self) -> bool {
+    /// Returns whether an attempt to reach the node has failed or is late.
+    pub(super) fn has_failed(&self) -> bool {
         let status = self.status.lock();
-        status.alive.is_some() || status.error.is_some()
+        status.error.is_some() || status.heard_at.elapsed() > LATE_AFTER
     }
 
     /// Resets the connections to the node. Returns whether it was alive.

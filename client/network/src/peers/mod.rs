@@ -9,18 +9,20 @@ use std::time::Duration;
 
 use client_core::names::CopyStatuses;
 use client_core::names::balance::{self, Candidate, Routes};
+use client_core::names::interest::Interest;
 pub use link::Link;
 use parking_lot::Mutex;
 use pki::tls::{PeerId, PeerTls};
-use proto::catalog::{Catalog, GroupKey, NodeEntry, Target};
+use proto::catalog::{Catalog, GroupKey, NodeEntry, Selector, Target};
 use proto::ids::{AllocId, NodeId};
 use proto::ingress::{CopyState, TrafficReport};
+use proto::time::boottime;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::tables::Tables;
+use crate::tables::{Addresses, Tables};
 
 /// An address stays live for this long after it has lost its last candidate. A connection that arrives between the end
 /// of one copy and the start of another then waits instead of being refused.
@@ -44,9 +46,9 @@ pub struct Peers {
     state: Mutex<State>,
     /// The allocations of this node.
     own: watch::Sender<Arc<CopyStatuses>>,
-    /// The virtual addresses that accept connections, because they have a candidate or have lost it only
-    /// recently.
-    pub live: watch::Sender<BTreeSet<Ipv4Addr>>,
+    /// The virtual addresses that accept connections, because they have a candidate, have lost it only recently,
+    /// or have not been used.
+    pub live: watch::Sender<Addresses>,
     /// Notifies after each *pass*, which updates the links and the live addresses. The value is true if every
     /// link has either received an answer or failed.
     pub passes: watch::Sender<bool>,
@@ -56,6 +58,9 @@ pub struct Peers {
 #[derive(Debug, Default)]
 struct State {
     routes: Routes,
+    interest: Interest,
+    /// The addresses that are live according to the announcements.
+    live: BTreeSet<Ipv4Addr>,
     links: BTreeMap<NodeId, LinkTask>,
     callers: BTreeMap<PeerId, Caller>,
     /// Resets the connections that this node has opened to each primary.
@@ -88,26 +93,36 @@ impl State {
     }
 
     /// Adds the addresses that have a candidate, and removes the expired ones. Returns whether `live` has changed.
-    fn update_live(
-        &mut self,
-        live: &mut BTreeSet<Ipv4Addr>,
-        with_candidate: BTreeSet<Ipv4Addr>,
-        now: Instant,
-    ) -> bool {
+    fn update_live(&mut self, with_candidate: BTreeSet<Ipv4Addr>, now: Instant) -> bool {
         let mut is_changed = false;
         for address in with_candidate {
             self.expiring.remove(&address);
-            is_changed |= live.insert(address);
+            is_changed |= self.live.insert(address);
         }
 
         self.expiring.retain(|address, expiry| {
             let is_expired = expiry.remove_at <= now;
             if is_expired {
-                is_changed |= live.remove(address);
+                is_changed |= self.live.remove(address);
             }
             !is_expired
         });
         is_changed
+    }
+
+    /// Records the uses that last without a new connection: routes, and the groups in which a second primary matters.
+    fn renew_uses(&mut self, catalog: &Catalog) {
+        let now = boottime();
+        let routes = catalog.ingress().into_iter().flat_map(|config| &config.routes);
+        for (job, group) in routes.filter_map(|route| route.group.clone()) {
+            self.interest.record_use(&GroupKey { job, group }, now);
+        }
+
+        let lost = self.links.keys().filter(|node| is_lost(catalog, **node));
+        let with_lost_primary = lost.flat_map(|node| self.routes.claims_on(*node));
+        for group in self.demotions.values().map(|(group, _)| group).chain(with_lost_primary) {
+            self.interest.record_use(group, now);
+        }
     }
 
     /// Resets the connections to former primaries. A connection pool would otherwise keep them forever.
@@ -224,6 +239,52 @@ impl Peers {
         timeout(SETTLE_TIMEOUT, wait).await.ok();
     }
 
+    /// Keeps links to the nodes of a group from now on. Returns whether the health of its copies is known already.
+    pub fn follow(&self, group: &GroupKey) -> bool {
+        let mut state = self.state.lock();
+        state.interest.record_use(group, boottime());
+
+        let is_settled = state.interest.is_settled(group);
+        if !is_settled {
+            self.needs_pass.notify_one();
+        }
+        is_settled
+    }
+
+    /// Waits until enough nodes of a followed group have answered to choose a copy, but at most for a second.
+    pub async fn wait_for_health(&self, target: &Target) {
+        let mut passes = self.passes.subscribe();
+        let is_known = || {
+            let is_settled = self.state.lock().interest.is_settled(&target.group);
+            // Another node may claim the role too, or have the better copy of a slot.
+            let is_final = |copy: &Candidate| {
+                !copy.is_primary && copy.rank == 0 && !matches!(target.selector, Selector::Slot(_))
+            };
+            is_settled || self.candidates(target).iter().any(is_final)
+        };
+
+        let wait = async { while !is_known() && passes.changed().await.is_ok() {} };
+        timeout(SETTLE_TIMEOUT, wait).await.ok();
+    }
+
+    /// Follows the group of an address that a task has looked up, and waits until the firewall is current. A script that
+    /// waits for a service would otherwise connect once although no copy is ready.
+    pub async fn prepare(&self, address: Ipv4Addr) {
+        let target = self.tables.catalog.borrow().target(address).cloned();
+        let Some(target) = target.filter(|target| !self.follow(&target.group)) else { return };
+
+        let mut installed = self.tables.installed.subscribe();
+        let wait = async {
+            self.wait_for_health(&target).await;
+            let is_live = self.live.borrow().contains(&address);
+            installed
+                .wait_for(|rules| rules.as_ref().is_none_or(|live| live.contains(&address) == is_live))
+                .await
+                .ok();
+        };
+        timeout(SETTLE_TIMEOUT, wait).await.ok();
+    }
+
     /// Copies the allocations of this node to the routes, and announces them to the other nodes.
     fn update_own_statuses(&self) {
         let statuses = self.tables.statuses();
@@ -249,25 +310,49 @@ impl Peers {
         let now = Instant::now();
         let catalog = self.tables.catalog.borrow();
 
+        let mut is_changed = !changed.is_empty();
         let changes = state.routes.refresh(&catalog, changed);
         state.schedule_removals(&catalog, changes.lost, now);
-        self.live.send_if_modified(|live| state.update_live(live, changes.live, now));
+        is_changed |= state.update_live(changes.live, now);
 
         state.reset_demoted(&catalog);
         state.reset_removed_callers(&catalog);
+        state.renew_uses(&catalog);
         // Only tasks and the ingress open connections to the copies on other nodes.
         let needs_links = has_allocs || catalog.ingress().is_some();
         self.update_links(&mut state, &catalog, needs_links);
-        self.passes.send_replace(state.links.values().all(|task| task.link.has_result()));
+
+        let answered = state
+            .links
+            .iter()
+            .filter(|(node, task)| state.routes.has_statuses(**node) || task.link.has_failed());
+        let known: BTreeSet<_> = answered.map(|(node, _)| *node).chain([self.tables.node]).collect();
+        let is_settled = state.links.keys().all(|node| known.contains(node));
+        is_changed |= state.interest.update(&catalog, known, boottime());
+        if is_changed {
+            self.publish_live(&state, &catalog);
+        }
+        self.passes.send_replace(is_settled);
         self.report_lost_copies(&state, &catalog);
 
         state.expiring.values().map(|expiry| expiry.remove_at).fold(now + PASS_INTERVAL, Instant::min)
     }
 
+    fn publish_live(&self, state: &State, catalog: &Catalog) {
+        let live: BTreeSet<_> =
+            state.interest.presumed_live(catalog).chain(state.live.iter().copied()).collect();
+        if **self.live.borrow() != live {
+            self.live.send_replace(Arc::new(live));
+        }
+    }
+
     /// Reports the copies that still serve on a node that the servers have lost, so that no alert calls them down.
     fn report_lost_copies(&self, state: &State, catalog: &Catalog) {
-        let is_lost = |node: &NodeId| catalog.nodes().get(node).is_some_and(|entry| !entry.is_up);
-        let nodes = state.links.iter().filter(|(node, task)| is_lost(node) && !task.link.is_late());
+        let has_known_roles =
+            |node: NodeId| state.routes.claims_on(node).all(|group| state.interest.is_settled(group));
+        let nodes = state.links.iter().filter(|(node, task)| {
+            is_lost(catalog, **node) && !task.link.is_late() && has_known_roles(**node)
+        });
         let copies = nodes.flat_map(|(node, _)| state.routes.serving_on(*node));
         let copies = copies.map(|alloc| (alloc, CopyState::Reachable.into())).collect();
         self.tables.traffic.add(&TrafficReport { copies, ..TrafficReport::default() });
@@ -282,11 +367,12 @@ impl Peers {
         self.state.lock().links.get(&node).map(|task| task.link.clone())
     }
 
-    /// Keeps a link to each node that has an open connection or, with `needs_links`, a copy. Closes the other
-    /// links, and reports those that fail.
+    /// Keeps a link to each node that has an open connection or, with `needs_links`, a copy of interest. Closes the
+    /// other links, and reports those that fail.
     fn update_links(self: &Arc<Self>, state: &mut State, catalog: &Catalog, needs_links: bool) {
         let is_peer = |node: &NodeId| *node != self.tables.node && catalog.nodes().contains_key(node);
-        let wanted: BTreeSet<_> = state.routes.hosts().filter(|node| needs_links && is_peer(node)).collect();
+        let mut wanted = state.interest.wanted_nodes(catalog, self.tables.node);
+        wanted.retain(|node| needs_links && is_peer(node) && state.routes.has_copies(*node));
 
         state.links.retain(|node, task| {
             let is_used = wanted.contains(node) || Arc::strong_count(&task.link) > IDLE_LINK_REFERENCES;
@@ -381,6 +467,10 @@ impl Peers {
 /// Returns the entry of a peer, unless the node has been purged or revoked, or has enrolled again with another key.
 fn entry_of(catalog: &Catalog, peer: PeerId) -> Option<&NodeEntry> {
     catalog.nodes().get(&peer.node).filter(|entry| entry.key.is_none_or(|key| key == peer.key))
+}
+
+fn is_lost(catalog: &Catalog, node: NodeId) -> bool {
+    catalog.nodes().get(&node).is_some_and(|entry| !entry.is_up)
 }
 
 /// Ends the link tasks, which hold references to [`Peers`].

@@ -266,7 +266,9 @@ impl Process {
             firewall::run(self.tables.clone(), ports, self.proxy.live()).await;
             Ok(())
         };
-        let names = async { tokio::try_join!(dns::serve(self.tables.clone(), dns), take_over) };
+        let names = async {
+            tokio::try_join!(dns::serve(self.tables.clone(), self.proxy.peers().clone(), dns), take_over)
+        };
         self.retired.run_until_cancelled(names).await.transpose()?;
 
         let (served, ()) = tokio::join!(connections, sleep(LINGER));

@@ -171,7 +171,11 @@ impl Proxy {
                 return;
             };
 
-            if idle >= IDLE_AFTER && self.0.peers.candidates(&target).iter().all(|copy| copy.alloc == alloc) {
+            let knows_other_copies = self.0.peers.follow(&target.group);
+            if idle >= IDLE_AFTER
+                && knows_other_copies
+                && self.0.peers.candidates(&target).iter().all(|copy| copy.alloc == alloc)
+            {
                 return;
             }
             sleep(POLL_INTERVAL).await;

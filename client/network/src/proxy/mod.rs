@@ -8,9 +8,8 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::callers;
 use crate::peers::Peers;
-use crate::tables::Tables;
+use crate::tables::{Addresses, Tables};
 use crate::tunnel::{self, Answer, CHUNK, Request, SETUP_TIMEOUT, Stream, Wire, within};
 
 /// The pause after a failed accept. Without it, a lack of file descriptors would cause a busy loop.
@@ -85,10 +84,10 @@ impl Proxy {
         &self.0.peers
     }
 
-    /// Returns the virtual addresses that have a copy to connect to, or have lost their last one only
-    /// recently. They are updated only while the proxy or the ingress serves.
+    /// Returns the virtual addresses that accept connections.
+    /// They are updated only while the proxy or the ingress serves.
     #[must_use]
-    pub fn live(&self) -> watch::Receiver<BTreeSet<Ipv4Addr>> {
+    pub fn live(&self) -> watch::Receiver<Addresses> {
         self.0.peers.live.subscribe()
     }
 

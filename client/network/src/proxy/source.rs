@@ -88,6 +88,10 @@ impl Proxy {
         let target = target.ok_or_else(|| io::Error::other("no group has this address"))?;
 
         let peers = &self.0.peers;
+        if !peers.follow(&target.group) {
+            peers.wait_for_health(&target).await;
+        }
+
         let address = *destination.ip();
         let started = Instant::now();
         let order = Order { turn: peers.next_turn(&target), ..Order::default() };

@@ -63,7 +63,8 @@ async fn connection_without_a_candidate_is_held_and_slot_ignores_health() {
     let mut cluster = Cluster::new(2).await;
     cluster.place_echo(1, 1).await;
     let (caller, host) = (&cluster.nodes[0], &cluster.nodes[1]);
-    until(|| caller.is_live(GROUP)).await;
+    cluster.wait_for_candidates(1).await;
+    caller.proxy.settled().await;
     host.set_ready(1, false);
     until(|| caller.is_holding(GROUP)).await;
     assert!(caller.is_live(SLOT));
@@ -140,6 +141,25 @@ async fn connection_to_a_dead_node_is_reset_after_its_copy_has_left_the_catalog(
     silence.cancel();
     assert_reset(&mut socket).await;
     until(|| cluster.nodes[1].proxy.0.limits.links.used() == 0).await;
+}
+
+#[tokio::test]
+async fn distant_node_gets_a_link_with_the_first_connection_or_lookup() {
+    let mut cluster = Cluster::new(6).await;
+    cluster.place_echo(1, 5).await;
+    let (caller, distant) = (&cluster.nodes[0], &cluster.nodes[5]);
+    until(|| caller.is_live(GROUP)).await;
+    caller.proxy.settled().await;
+    assert_eq!(distant.proxy.0.limits.links.used(), 0);
+
+    assert_eq!(caller.greeted(GROUP).await.1, 1);
+    distant.set_ready(1, false);
+    until(|| caller.is_holding(GROUP)).await;
+
+    let new_caller = caller.successor().await;
+    until(|| new_caller.is_live(GROUP)).await;
+    new_caller.proxy.peers().prepare(GROUP).await;
+    assert!(!new_caller.is_live(GROUP), "the first connection is refused");
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proto::catalog::NEIGHBORS;
 use proto::ids::NodeId;
 
 use super::Pass;
@@ -53,8 +54,14 @@ impl Pass<'_> {
 
         let peers = || self.state.nodes.iter().filter(|(id, peer)| peer.is_up() && **id != node.identity.id);
         // An idle node has no links.
-        let linked = peers().filter(|(id, peer)| peer.alloc_count > 0 || witnesses.contains(id)).count();
+        let busy = peers().filter(|(id, peer)| peer.alloc_count > 0 || witnesses.contains(id));
+        let mut busy = Vec::from_iter(busy.map(|(id, _)| *id));
+        let is_majority = witnesses.len() > busy.len() / 2;
 
-        witnesses.len() >= MIN_WITNESSES.min(peers().count()) && witnesses.len() > linked / 2
+        // In a larger cluster, only the neighbors are sure to have a link.
+        busy.sort_by_key(|id| node.identity.id.0.wrapping_sub(id.0));
+        let neighbors_agree = busy.iter().take(NEIGHBORS).all(|id| witnesses.contains(id));
+
+        witnesses.len() >= MIN_WITNESSES.min(peers().count()) && (is_majority || neighbors_agree)
     }
 }

@@ -272,3 +272,19 @@ fn link_fault_moves_no_service_with_a_static_port() {
         assert_eq!((cluster.world.live("web"), cluster.health()), (vec![old], Health::Unknown), "{fault:?}");
     }
 }
+
+#[test]
+fn neighbors_suffice_to_isolate_a_node_of_a_large_cluster() {
+    use crate::state::LinkFault;
+
+    for (witnesses, fault) in [([2, 3, 4], LinkFault::Isolated), ([0, 4, 8], LinkFault::Partitioned)] {
+        let mut cluster = Cluster { world: World::new(10), watchdog: Watchdog::default() };
+        cluster.world.put(job("web", 10));
+        cluster.world.settle_healthy();
+        witnesses.into_iter().for_each(|peer| report_unreachable(&mut cluster.world, peer, &["n5"]));
+        cluster.watch(|_| None);
+
+        let node = cluster.world.state.nodes.get(&cluster.world.node(5)).expect("the node");
+        assert_eq!(node.link_fault(), Some(fault));
+    }
+}
