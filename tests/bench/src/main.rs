@@ -61,8 +61,8 @@ struct Options {
     /// Start this many runs in the benchmark `runs`
     #[arg(long, default_value_t = 100_000)]
     runs: usize,
-    /// Start this many nodes in the part `names-scale`; the links between 100 need more than two cores
-    #[arg(long, default_value_t = 40)]
+    /// Start this many nodes in the part `names-scale`
+    #[arg(long, default_value_t = 100)]
     nodes: usize,
     /// Use a tenth of the tasks and of the waiting time, to check that a benchmark works
     #[arg(long)]

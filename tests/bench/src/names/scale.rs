@@ -1,5 +1,6 @@
-//! Memory, and the delay and CPU time of a change of health, with few and with many groups.
+//! The idle cost of a node, the delays of service names, and the recovery from overload, in a small and a large cluster.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -7,45 +8,40 @@ use faults::cluster::Cluster;
 use faults::net::run as run_program;
 use faults::services::Caller;
 use faults::services::jobs::{self, Driver, SMALL};
+use nix::sys::signal::Signal;
 
 use super::{first_time, millis};
 use crate::report::{self, Row};
 use crate::{Options, Result, wait};
 
-const GROUPS_PER_JOB: usize = 100;
+const SMALL_CLUSTER: usize = 10;
+/// Besides these, each node adds one service with two copies.
+const IDLE_GROUPS_PER_NODE: usize = 9;
+/// Busy threads per core during the starvation.
+const STARVING_THREADS: usize = 100;
 
 /// Longer than the interval of the check, so that it sees every change.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(1500);
 
 pub(super) fn run(options: &Options) -> Result<()> {
-    let mut rows = Vec::new();
-    {
-        let cluster = Cluster::start_for_names(2);
-        deploy(&cluster);
-        wait::sleep(Duration::from_secs(3))?;
-        rows.extend(memory(&cluster, "2 nodes, 2 groups (target: 10 MB)")?);
-    }
-    let (nodes, groups) = (options.size(options.nodes), options.size(1000));
-    let mut cluster = Cluster::for_names(nodes);
-    pin_neighbors(&cluster);
-    cluster.start_server(0);
-    cluster.wait_for_servers(1);
-    // All nodes share this machine's cores.
-    cluster.run_ok(&["operator", "settings", "set", "node_timeout=2m"]);
-    (0..nodes).for_each(|number| cluster.start_agent(number));
-    cluster.wait_for_nodes(nodes);
-    let callers = deploy(&cluster);
-    for (jobs, label) in [
-        (0, format!("{nodes} nodes, 2 groups")),
-        (groups / GROUPS_PER_JOB, format!("{nodes} nodes, {groups} groups")),
-    ] {
-        (0..jobs).for_each(|number| cluster.deploy(&[filler(number)]));
+    for nodes in BTreeSet::from([SMALL_CLUSTER, options.size(options.nodes).max(SMALL_CLUSTER)]) {
+        let mut cluster = Cluster::for_names_with_servers(nodes, 3);
+        pin_neighbors(&cluster);
+        cluster.bootstrap();
+        let callers = deploy(&cluster);
+        let label = format!("{nodes} nodes");
+
+        let mut rows = Vec::from(first_connections(&callers, &label)?);
         wait::sleep(options.duration(Duration::from_secs(20)))?;
         rows.extend(memory(&cluster, &label)?);
+        rows.extend(idle_cost(&cluster, options, &label)?);
         rows.push(propagation(&cluster, &callers, options, &label)?);
-        rows.extend(cost(&cluster, options, &label)?);
+        report::print(&rows);
+
+        report::print(&recovery(&mut cluster, &format!("{label}, restart of all daemons"), restart_all)?);
+        let starvation = |_: &mut Cluster| starve(options.duration(Duration::from_secs(60)));
+        report::print(&recovery(&mut cluster, &format!("{label}, CPU starvation"), starvation)?);
     }
-    report::print(&rows);
     Ok(())
 }
 
@@ -68,6 +64,12 @@ fn deploy(cluster: &Cluster) -> Vec<Caller> {
     let callers = first.job("caller", Driver::Process, "").replace("node: n0", "type: system");
     let check = format!("cd {}; test ! -e sick && probe now >>passed", cluster.shared_dir().display());
     cluster.deploy(&[callers, jobs::checked_by("web", &check, "node: n1")]);
+    for number in 0..cluster.hosts.len() {
+        let service =
+            jobs::unchecked(&format!("api{number}"), &format!("count: 2\n{}", jobs::version(1, "")));
+        cluster.deploy(&[service, filler(number)]);
+    }
+
     let callers: Vec<_> = (0..cluster.hosts.len()).map(|number| first.on(cluster, number)).collect();
     for caller in &callers {
         caller.reach("web:80");
@@ -78,7 +80,27 @@ fn deploy(cluster: &Cluster) -> Vec<Caller> {
 fn filler(number: usize) -> String {
     let group =
         |index| format!("  g{index}: {{tasks: {{idle: {{command: sleep, args: ['100000'], {SMALL}}}}}}}\n");
-    format!("name: filler{number}\ngroups:\n{}", (0..GROUPS_PER_JOB).map(group).collect::<String>())
+    format!(
+        "name: filler{number}\nupdate: {{min_healthy_time: 500ms}}\ngroups:\n{}",
+        (0..IDLE_GROUPS_PER_NODE).map(group).collect::<String>()
+    )
+}
+
+/// Each node calls two more services, and each of them twice. The times include the start of the client.
+fn first_connections(callers: &[Caller], label: &str) -> Result<[Row; 2]> {
+    let mut rows = ["first connection (target: 50 ms more)", "later connection"]
+        .map(|name| Row::new(format!("{label}: {name}"), "ms"));
+    for (number, caller) in callers.iter().enumerate() {
+        for service in [number, (number + callers.len() / 2) % callers.len()] {
+            for row in &mut rows {
+                let output =
+                    caller.run(&format!("probe now; probe get api{service} 80 >/dev/null && probe now"))?;
+                let (start, end) = output.split_once('\n').ok_or("expected two times")?;
+                row.add(millis(start.parse()?, end.parse()?));
+            }
+        }
+    }
+    Ok(rows)
 }
 
 fn network_pids(cluster: &Cluster) -> Vec<u32> {
@@ -121,39 +143,102 @@ fn propagation(cluster: &Cluster, callers: &[Caller], options: &Options, label: 
     Ok(row)
 }
 
-/// Compares the CPU time of all servers, agents and network processes in periods with and without changes.
-fn cost(cluster: &Cluster, options: &Options, label: &str) -> Result<[Row; 2]> {
-    const CHANGES: u32 = 4;
-    let daemons = cluster.hosts.iter().flat_map(|host| [&host.server, &host.agent]).flatten();
-    let pids: Vec<u32> = daemons.map(|daemon| daemon.pid()).chain(network_pids(cluster)).collect();
-    let sick = cluster.shared_dir().join("sick");
-    let cpu_per_second = |is_changing: bool| -> Result<f64> {
-        let (before, start) = (cpu_millis(&pids), Instant::now());
-        for change in 0..CHANGES {
-            if is_changing {
-                if change % 2 == 0 { fs::write(&sick, "") } else { fs::remove_file(&sick) }?;
-            }
-            wait::sleep(CHANGE_INTERVAL)?;
-        }
-        Ok((cpu_millis(&pids) - before) / start.elapsed().as_secs_f64())
-    };
+/// Measures all processes of the hosts, and the packets that the hosts send.
+fn idle_cost(cluster: &Cluster, options: &Options, label: &str) -> Result<[Row; 3]> {
+    let pids: Vec<u32> = cluster.hosts.iter().flat_map(|host| host.netns.pids()).collect();
+    let per_host = network_pids(cluster);
+    let packets = || per_host.iter().filter_map(|pid| sent_packets(*pid)).sum::<f64>();
     let nodes = cluster.hosts.len() as f64;
-    let mut idle = Row::new(format!("{label}: idle CPU time per node and second"), "ms");
-    let mut change = Row::new(format!("{label}: CPU time per node and change of health"), "ms");
+
+    let mut total = Row::new(format!("{label}: idle CPU time per second (target: 500 ms)"), "ms");
+    let mut per_node = Row::new(format!("{label}: idle CPU time per node and second"), "ms");
+    let mut sent = Row::new(format!("{label}: packets per node and second"), "packets");
     for _ in 0..options.rounds {
-        wait::sleep(CHANGE_INTERVAL)?;
-        let baseline = cpu_per_second(false)?;
-        idle.add(baseline / nodes);
-        change.add((cpu_per_second(true)? - baseline) * CHANGE_INTERVAL.as_secs_f64() / nodes);
+        let (start, packets_before, cpu_before) = (Instant::now(), packets(), cpu_millis(&pids));
+        wait::sleep(options.duration(Duration::from_secs(10)))?;
+        let seconds = start.elapsed().as_secs_f64();
+
+        sent.add((packets() - packets_before) / seconds / nodes);
+        let cpu = (cpu_millis(&pids) - cpu_before) / seconds;
+        total.add(cpu);
+        per_node.add(cpu / nodes);
     }
-    Ok([idle, change])
+    Ok([total, per_node, sent])
 }
 
-/// Adds up the scheduler's statistics of all threads, which are exact to the nanosecond.
-fn cpu_millis(pids: &[u32]) -> f64 {
-    let threads = pids.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task"))).flatten().flatten();
-    let nanos = |thread: fs::DirEntry| -> Option<f64> {
-        fs::read_to_string(thread.path().join("schedstat")).ok()?.split(' ').next()?.parse().ok()
+fn sent_packets(pid: u32) -> Option<f64> {
+    const COLUMN: usize = 9;
+    let devices = fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
+    devices.split_once("eth0:")?.1.split_whitespace().nth(COLUMN)?.parse().ok()
+}
+
+/// Counts the tasks that a disturbance has ended, and measures the time until all nodes and jobs stay healthy.
+fn recovery(cluster: &mut Cluster, label: &str, disturb: impl FnOnce(&mut Cluster)) -> Result<[Row; 2]> {
+    const STABLE_FOR: Duration = Duration::from_secs(40);
+    const LIMIT: Duration = Duration::from_secs(300);
+
+    let before = task_pids(cluster);
+    disturb(cluster);
+
+    let start = Instant::now();
+    let mut settled_after = Duration::ZERO;
+    while start.elapsed() < settled_after + STABLE_FOR {
+        if !all_are(cluster, "node", ("liveness", "up")) || !all_are(cluster, "status", ("health", "healthy"))
+        {
+            settled_after = start.elapsed();
+        }
+        if settled_after > LIMIT {
+            return Err(format!(
+                "{label}: the cluster has not settled:\n{}",
+                cluster.run(&["status"]).stdout
+            )
+            .into());
+        }
+        wait::sleep(Duration::from_secs(1))?;
+    }
+
+    let mut time = Row::new(format!("{label}: time until it is healthy"), "s");
+    time.add(settled_after.as_secs_f64());
+    let mut ended = Row::new(format!("{label}: ended tasks of {} (target: 0)", before.len()), "tasks");
+    ended.add(before.difference(&task_pids(cluster)).count() as f64);
+    Ok([time, ended])
+}
+
+fn all_are(cluster: &Cluster, command: &str, (key, value): (&str, &str)) -> bool {
+    let output = cluster.run(&[command, "--json"]);
+    output.code == 0
+        && output.json()["items"].as_array().is_some_and(|items| items.iter().all(|item| item[key] == value))
+}
+
+fn task_pids(cluster: &Cluster) -> BTreeSet<u32> {
+    let is_task = |pid: &u32| {
+        let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        line.contains("sleep\x00100000") || line.contains("probe\0serve")
     };
-    threads.filter_map(nanos).sum::<f64>() / 1e6
+    cluster.hosts.iter().flat_map(|host| host.netns.pids()).filter(is_task).collect()
+}
+
+fn restart_all(cluster: &mut Cluster) {
+    let daemons = cluster.hosts.iter_mut().flat_map(|host| [host.server.take(), host.agent.take()]);
+    daemons.flatten().for_each(|daemon| daemon.kill(Signal::SIGKILL));
+
+    (0..3).for_each(|number| cluster.start_server(number));
+    (0..cluster.hosts.len()).for_each(|number| cluster.start_agent(number));
+}
+
+fn starve(time: Duration) {
+    let end = Instant::now() + time;
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        for _ in 0..cores * STARVING_THREADS {
+            scope.spawn(|| while Instant::now() < end {});
+        }
+    });
+}
+
+/// Adds up the CPU clocks of processes, which include the threads that have ended.
+fn cpu_millis(pids: &[u32]) -> f64 {
+    let read =
+        |pid: &u32| nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.cast_signed()))?.now();
+    pids.iter().flat_map(read).map(Duration::from).sum::<Duration>().as_secs_f64() * 1e3
 }
