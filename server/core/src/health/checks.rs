@@ -80,6 +80,21 @@ pub(super) fn link_faults(state: &State, record: &JobRecord) -> Vec<JobProblem> 
     allocs.filter(|alloc| alloc.job == record.key && alloc.is_active()).filter_map(describe).collect()
 }
 
+/// Returns a cause for each allocation that is known only from a backup. Its host may no longer exist.
+pub(super) fn unreported(state: &State, record: &JobRecord) -> Vec<JobProblem> {
+    let Some(restored) = state.epochs.restored else { return Vec::new() };
+    let describe = |alloc: &Alloc| {
+        let node = state.nodes.get(&alloc.node).filter(|node| node.is_up() && state.awaits_report(node))?;
+        let text = format!(
+            "{} may not be running: node {} has not reported since the restore",
+            alloc.name(),
+            node.identity.name
+        );
+        Some(JobProblem::new(Health::Unknown, Some(restored.at), text).of(alloc, None, "restore"))
+    };
+    state.live_allocs(record).filter(|alloc| alloc.is_active()).filter_map(describe).collect()
+}
+
 /// Returns a cause for each service whose workers the kernel keeps killing, while its main process runs.
 pub(super) fn killed_workers(state: &State, record: &JobRecord, now: Timestamp) -> Vec<JobProblem> {
     let repeated = record.oom_series.iter().filter(|series| {

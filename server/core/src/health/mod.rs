@@ -79,7 +79,8 @@ impl JobHealth {
 ///   `healthy` flag.
 /// - Waiting: some allocations cannot be placed, unless they only wait for other groups of the job, or
 ///   would only replace allocations on a draining node.
-/// - Unknown: a health check that last passed is overdue, or clients may not reach a node.
+/// - Unknown: a health check that last passed is overdue, clients may not reach a node, or a node has not reported
+///   since a restore.
 /// - Pending: other desired allocations are not healthy yet.
 /// - Stopped: a user stopped the job, even if its allocations are still shutting down.
 ///
@@ -142,6 +143,7 @@ pub(crate) fn job_problems(
     causes.extend(waits(state, record, counts_by_group));
     causes.extend(checks::overdue(state, record));
     causes.extend(checks::link_faults(state, record));
+    causes.extend(checks::unreported(state, record));
     causes.extend(pending_causes(state, record, counts_by_group));
     causes.extend(elections);
     causes

@@ -434,3 +434,18 @@ fn runs_that_were_waiting_in_the_backup_do_not_run_again() {
     world.check();
     assert_eq!(world.state.jobs.get(&key).unwrap().runs.ended[0].reason, proto::model::Reason::Restored);
 }
+
+#[test]
+fn restored_job_is_not_healthy_before_its_nodes_report() {
+    use proto::view::Health;
+
+    let health = |world: &World| {
+        let record = world.state.jobs.values().next().unwrap();
+        crate::health::health_interval(&world.state, record, world.state.now).health
+    };
+    let (mut world, backup) = saved();
+    assert_eq!(health(&world), Health::Healthy);
+
+    restore(&mut world, &backup, 9);
+    assert_eq!(health(&world), Health::Unknown);
+}
