@@ -67,13 +67,17 @@ impl CatalogFeed {
         self.has_new_one_off.notify_one();
     }
 
-    /// Passes the running one-off tasks to the builder. Returns whether there are any.
-    fn update_one_offs(&self) -> bool {
+    pub(super) fn all_one_offs(&self) -> OneOffs {
         let mut running = self.own_one_offs();
         let mut reported = self.reported_one_offs.lock();
         reported.retain(|_, at| at.elapsed() < REPORT_VALIDITY);
         running.extend(reported.keys().cloned());
+        running
+    }
 
+    /// Passes the running one-off tasks to the builder. Returns whether there are any.
+    fn update_one_offs(&self) -> bool {
+        let running = self.all_one_offs();
         let has_any = !running.is_empty();
         self.builder.lock().set_one_offs(running);
         has_any

@@ -46,6 +46,11 @@ impl Hub {
         self.shared.catalog.own_one_offs()
     }
 
+    /// Returns the job of a one-off task that runs on a node. Only the leader knows them all.
+    pub(crate) fn one_off_on(&self, node: NodeId) -> Option<JobKey> {
+        self.shared.catalog.all_one_offs().into_iter().find(|(host, _)| *host == node).map(|(_, job)| job)
+    }
+
     /// Records that the one-off tasks of another server still run.
     pub(crate) fn confirm_one_offs(&self, running: OneOffs) {
         self.shared.catalog.confirm_one_offs(running);

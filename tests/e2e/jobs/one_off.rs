@@ -52,6 +52,9 @@ fn process_runs_beside_a_crashing_or_stopped_job_and_leaves_nothing() {
         let script = "setsid sleep 1000 & echo $$ $!; wait";
         let mut client = exec(&cluster, &["--new", "app", "--", "sh", "-c", script]);
         let started = read_pids(&mut client);
+        let drain = cluster.run(&["node", "drain", "n0"]);
+        assert!(drain.code == 1 && drain.stderr.contains("a one-off task of job `app`"), "{drain:?}");
+
         if kills_agent {
             cluster.kill_agent(0);
             cluster.start_agent(0);

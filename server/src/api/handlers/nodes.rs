@@ -156,6 +156,15 @@ impl Handler for DrainNode {
             changed.map_err(|it| Error::new(it.kind, it.message))?;
         }
 
+        // Such a task cannot move, and is often a migration that a reboot would interrupt.
+        let is_forced = deadline == Some(Duration::ZERO);
+        if !is_forced && let Some(job) = call.context.hub.one_off_on(node) {
+            let error = Error::refused(format!("a one-off task of job `{job}` runs on node {}", self.name));
+            return Err(
+                error.hint("wait until it ends, or use `--force`; `minijob audit` shows who has started it")
+            );
+        }
+
         let step = if self.move_volumes {
             check_evacuation(call, node, self.replace).await?;
             let actor = call.caller.requester().token;
