@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
@@ -15,6 +15,8 @@ use crate::tunnel::Socket;
 
 /// How long a closed stream waits for the copy to close its side, so that the copy sees no reset.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A copy that sends more is in the middle of an abandoned response. Reading on would keep its worker busy.
+const CLOSE_BYTES: u64 = 64 << 10;
 
 /// Fails when the copy is demoted or its node dies, and counts as activity for a drain.
 pub struct UpstreamStream {
@@ -133,13 +135,15 @@ impl Drop for UpstreamStream {
             return;
         }
 
-        let Upstream { mut socket, place, .. } = upstream;
+        let Upstream { socket, place, .. } = upstream;
         // A drain need not wait for the close.
         drop(place);
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
             // After an error or a timeout, the copy gets a reset.
-            timeout(CLOSE_TIMEOUT, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await.ok();
+            timeout(CLOSE_TIMEOUT, tokio::io::copy(&mut socket.take(CLOSE_BYTES), &mut tokio::io::sink()))
+                .await
+                .ok();
         });
     }
 }

@@ -163,6 +163,21 @@ async fn distant_node_gets_a_link_with_the_first_connection_or_lookup() {
 }
 
 #[tokio::test]
+async fn abandoned_response_is_not_read_to_its_end() {
+    let (mut cluster, (listener, address)) = (Cluster::new(1).await, listen().await);
+    cluster.place(1, 0, address);
+    let upstream = cluster.nodes[0]
+        .proxy
+        .connect(&proto::ids::JobKey::new("default", "web"), std::net::SocketAddrV4::new(GROUP, PORT))
+        .await
+        .unwrap();
+    let (mut copy, _) = listener.accept().await.unwrap();
+
+    super::UpstreamStream::new(upstream).shutdown().await.unwrap();
+    copy.write_all(&vec![0; 32 << 20]).await.unwrap_err();
+}
+
+#[tokio::test]
 async fn upgrade_fails_no_connection_and_the_old_process_ends_with_its_last_one() {
     let mut cluster = Cluster::new(2).await;
     cluster.place_echo(1, 1).await;
