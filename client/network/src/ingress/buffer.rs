@@ -1,6 +1,7 @@
 //! Buffers the bodies of a route with `buffer`, so that a slow client occupies no worker of the application.
 
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -8,8 +9,13 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body, SizeHint};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 
 use super::spool::Queue;
+
+/// A client without space keeps a copy waiting only while it reads this much in each period.
+const MIN_READ_BYTES: usize = 512 << 10;
+const READ_PERIOD: Duration = Duration::from_secs(3);
 
 /// A body that comes from a [`Queue`]. It has no trailers.
 pub(super) struct Buffered {
@@ -80,20 +86,32 @@ impl fmt::Debug for Buffered {
 }
 
 /// Passes a body to its client through a queue. While the queue is full, the sender of the body waits for the client.
-/// That occupies a worker, so it fails instead if the client has filled its space with other responses.
+/// That occupies a worker, so it fails instead if the client occupies two already, or if it has filled its space with other
+/// responses and hardly reads this one.
 async fn relay(
     mut body: impl Body<Data = Bytes, Error = io::Error> + Unpin,
     queue: &mut Queue,
     client: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let mut is_full = false;
+    let mut waiting = None;
+    let mut read_bytes = 0;
+    let mut period_end = Instant::now();
     loop {
         tokio::select! {
             biased;
             () = client.closed() => return Ok(()),
             Ok(slot) = client.reserve(), if !queue.is_empty() => {
-                slot.send(Ok(queue.pop().await?));
+                let part = queue.pop().await?;
+                read_bytes += part.len();
+                slot.send(Ok(part));
                 is_full &= !queue.is_empty();
+            }
+            () = sleep_until(period_end), if is_full => {
+                if read_bytes < MIN_READ_BYTES && queue.is_crowded_out() {
+                    return Err(io::ErrorKind::TimedOut.into());
+                }
+                (read_bytes, period_end) = (0, Instant::now() + READ_PERIOD);
             }
             frame = body.frame(), if !is_full => {
                 let Some(frame) = frame else { break };
@@ -105,17 +123,21 @@ async fn relay(
                     continue;
                 }
 
-                match queue.push(&bytes).await {
-                    Ok(()) => {}
-                    Err(error) if queue.is_crowded_out() => return Err(error),
-                    Err(_) => is_full = true,
+                is_full = queue.push(&bytes).await.is_err();
+                if is_full && waiting.is_none() {
+                    waiting = Some(queue.start_waiting()?);
+                }
+
+                // The time in which the copy has not waited does not count against the client.
+                if is_full && period_end <= Instant::now() {
+                    (read_bytes, period_end) = (0, Instant::now() + READ_PERIOD);
                 }
             }
         }
     }
 
     // This frees the connection to the copy.
-    drop(body);
+    drop((body, waiting));
     while !queue.is_empty() {
         let Ok(slot) = client.reserve().await else { break };
         slot.send(Ok(queue.pop().await?));

@@ -248,13 +248,24 @@ async fn buffered_response_is_compressed_only_as_its_client_reads() {
 }
 
 #[tokio::test]
-async fn client_with_a_full_space_keeps_no_copy_waiting() {
+async fn client_with_a_full_space_keeps_a_copy_waiting_only_while_it_reads() {
     let fixture = Fixture::with(|route| route.buffer = true).await;
     let space = &fixture.ingress.spool.responses.by_client;
     let owner = pool::Owner::Address([192, 0, 2, 1].into());
     let mut taken = Vec::from_iter(std::iter::from_fn(|| space.try_acquire(&owner, 1).ok()));
     let length = 3 << 20;
     let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{}", "x".repeat(length));
+
+    let mut backend = fixture.backend().await;
+    let mut reader = fixture.client(GET).await;
+    read_header(&mut backend).await;
+    let read = async {
+        tokio::time::sleep(SECOND / 2).await;
+        reader.read_to_end(&mut Vec::new()).await.unwrap()
+    };
+    let (_, received) = tokio::join!(backend.write_all(response.as_bytes()), read);
+    assert!(received > length, "a client that reads gets its download");
+    drop(backend);
 
     for has_space in [false, true] {
         let mut backend = fixture.backend().await;
