@@ -164,8 +164,11 @@ pub struct LocalImage {
     pub node: String,
     /// Docker's image ID. `None` if the node has no image with the tag.
     pub id: Option<String>,
-    /// Whether the node runs this image even after the tag has moved. Other nodes run their own.
+    /// Whether the node must run this image. Otherwise it runs its own image with the tag if it cannot get a copy.
     pub is_pinned: bool,
+    /// When the image got its tag. Only a later build on another node replaces it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tagged_at: Option<crate::time::Timestamp>,
 }
 
 named_enum! {

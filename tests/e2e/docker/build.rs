@@ -165,19 +165,26 @@ fn pulled_image_fails_over_without_its_registry() {
 fn image_of_one_node_starts_on_the_others_and_outlives_that_node() {
     const IMAGE: &str = "localhost/web:1";
     let mut world = World::start(3);
-    let build = |page: &str| {
+    let build = |node: usize, page: &str| {
         let config = json!({"Cmd": ["sh", "-c", format!("echo -n {page} >/page; exec sleep 1000")]});
-        world.nodes[0].image(IMAGE, &config);
+        world.nodes[node].image(IMAGE, &config);
     };
     world.write("web.yml", &format!("name: web\nimage: {IMAGE}\nstop_timeout: 1s\n{SETTINGS}"));
     world.run("node cordon n0", 0);
     world.run("node cordon n2", 0);
 
-    build("first");
+    build(1, "stale");
+    build(0, "first");
     world.run("run app/web.yml", 0);
     assert_eq!(world.page(), "first");
 
-    build("second");
+    build(1, "own");
+    world.run("run --pull app/web.yml", 0);
+    assert_eq!(world.page(), "own");
+    world.run("revert web", 0);
+    assert_eq!(world.page(), "first");
+
+    build(0, "second");
     assert!(world.run("run app/web.yml", 0).stdout.contains("the tag has moved on node n0"));
     world.run("run --pull app/web.yml", 0);
     assert_eq!(world.page(), "second");

@@ -1,5 +1,6 @@
 //! Obtains the image of a container according to its pull policy, from its registry or from another node.
 
+use std::io;
 use std::time::Duration;
 
 use bollard::Docker;
@@ -11,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::{DockerError, Result};
 use super::images::{ImageError, PullRequest, copy_tag, registry_digests};
+use super::state::parse_time;
 use super::{Shared, label, namespaces};
 use crate::drivers::{AttemptId, Container};
 
@@ -57,20 +59,17 @@ impl Shared {
         token: &CancellationToken,
     ) -> Result<()> {
         let Some(key) = image_key(container) else { return Ok(()) };
+        if key.local_id().is_some() {
+            return self.obtain_local_build(client, id, (container, &key), token).await;
+        }
         if self.has_image(client, &self.with_pinned_image(client, container).await?).await? {
             return Ok(());
         }
 
-        let platform = container.settings.platform.as_deref().unwrap_or(std::env::consts::ARCH);
         let load = async {
-            let wanted = self.images.want(&key);
-            self.pulling.lock().entry(id.clone()).or_insert_with(|| wanted.progress.subscribe());
-            let loaded = token
-                .run_until_cancelled(self.images.load_copy(client, &key, docker_architecture(platform)))
-                .await;
-            loaded.ok_or(DockerError::Canceled)?.map_err(|error| {
+            self.load_copy(client, id, (container, &key), token).await?.map_err(|error| {
                 let remedy = match error.kind() {
-                    std::io::ErrorKind::NotFound => {
+                    io::ErrorKind::NotFound => {
                         "; to build and upload it again, use `minijob run` with the job's file"
                     }
                     _ => "",
@@ -103,6 +102,49 @@ impl Shared {
         }
     }
 
+    /// Gets the version's image from the node that has built it. If no node has it, the start continues with the tag.
+    async fn obtain_local_build(
+        &self,
+        client: &Docker,
+        id: &AttemptId,
+        (container, key): (&Container, &ImageKey),
+        token: &CancellationToken,
+    ) -> Result<()> {
+        for name in key.local_id().into_iter().chain([copy_tag(key)]) {
+            if self.has_image(client, &with_local_image(container.clone(), name)).await? {
+                return Ok(());
+            }
+        }
+
+        let _shown = ShownProgress(self, id);
+        match self.load_copy(client, id, (container, key), token).await? {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                tracing::warn!(image = %key, "no node has this build; using the node's own image with that tag");
+                Ok(())
+            }
+            Err(error) => {
+                Err(DockerError::Image(ImageError::Transient(format!("cannot copy {}: {error}", key.name()))))
+            }
+            Ok(()) => Ok(()),
+        }
+    }
+
+    /// The outer error means that the start was canceled.
+    async fn load_copy(
+        &self,
+        client: &Docker,
+        id: &AttemptId,
+        (container, key): (&Container, &ImageKey),
+        token: &CancellationToken,
+    ) -> Result<io::Result<()>> {
+        let wanted = self.images.want(key);
+        self.pulling.lock().entry(id.clone()).or_insert_with(|| wanted.progress.subscribe());
+
+        let platform = container.settings.platform.as_deref().unwrap_or(std::env::consts::ARCH);
+        let load = self.images.load_copy(client, key, docker_architecture(platform));
+        token.run_until_cancelled(load).await.ok_or(DockerError::Canceled)
+    }
+
     /// Returns once a pull waits for its registry.
     async fn pull_stalls(&self, id: &AttemptId) {
         let progress = || self.pulling.lock().get(id).map(|progress| *progress.borrow()).unwrap_or_default();
@@ -127,7 +169,10 @@ impl Shared {
             ListContainersOptions { filters: Some(label::filter(label::OWNER)), ..Default::default() };
         let running = client.list_containers(Some(options)).await;
         let is_running = running.ok()?.iter().any(|container| container.image_id == found.id);
-        Some(LocalTag { digests: registry_digests(&found, &name), id: found.id, is_running })
+        let tagged_at =
+            parse_time(found.metadata.as_ref().and_then(|metadata| metadata.last_tag_time.as_ref()));
+        let tagged_at = tagged_at.or_else(|| parse_time(found.created.as_ref()));
+        Some(LocalTag { digests: registry_digests(&found, &name), id: found.id, is_running, tagged_at })
     }
 
     /// Replaces the image by the name under which Docker has it: the tag of the cluster's copy, or the ID of a pinned
@@ -139,10 +184,6 @@ impl Shared {
     ) -> Result<Container> {
         if let Some(key) = image_key(container) {
             let tag = copy_tag(&key);
-            // The node's own image comes first, because the user may have built it there since.
-            if key.local_id().is_some() && self.has_image(client, container).await? {
-                return Ok(container.clone());
-            }
             if key.is_built() || self.daemon.optional(client.inspect_image(&tag).await)?.is_some() {
                 return Ok(with_local_image(container.clone(), tag));
             }
@@ -154,13 +195,16 @@ impl Shared {
             container.settings.pull = Pull::Missing;
         }
 
-        let Some(id) = pinned_id(&container).cloned() else {
+        let Some(id) = local_id(&container).cloned() else {
             return Ok(container);
         };
         if self.daemon.optional(client.inspect_image(tag).await)?.and_then(|it| it.id).as_ref() == Some(&id) {
             return Ok(container);
         }
         if self.daemon.optional(client.inspect_image(&id).await)?.is_none() {
+            if container.settings.local.as_ref().is_some_and(|local| !local.is_pinned) {
+                return Ok(container);
+            }
             return Err(DockerError::Image(ImageError::Rejected(format!(
                 "this version's build of {tag} ({id:.19}) has been removed from the node; build or pull the image, \
                  and use `minijob run` again"
@@ -250,15 +294,20 @@ impl Shared {
 
 fn image_key(container: &Container) -> Option<ImageKey> {
     ImageKey::of(namespaces::of(&container.job), &container.settings)
-        .filter(|_| pinned_id(container).is_none())
 }
 
 /// Returns the ID of the local image that this node runs even after its tag has moved.
-pub(super) fn pinned_id(container: &Container) -> Option<&String> {
-    container.settings.local.as_ref().filter(|local| local.is_pinned)?.id.as_ref()
+pub(super) fn local_id(container: &Container) -> Option<&String> {
+    let is_copied = image_key(container).is_some_and(|key| key.local_id().is_some());
+    container.settings.local.as_ref().filter(|local| local.is_pinned || is_copied)?.id.as_ref()
 }
 
 fn with_local_image(mut container: Container, name: String) -> Container {
+    let is_local_build = local_id(&container).is_some();
+    if let Some(local) = &mut container.settings.local {
+        local.is_pinned = is_local_build;
+    }
+
     container.sandbox = container.sandbox.map(|sandbox| Box::new(with_local_image(*sandbox, name.clone())));
     container.settings.image = name;
     container.settings.digest = None;

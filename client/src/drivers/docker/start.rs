@@ -149,7 +149,7 @@ impl Shared {
             self.set_name_server(client, body.host_config.get_or_insert_default(), container).await?;
             let mut stable = label::without_volatile(&body);
             // The tag and the ID of a pinned image name the same image.
-            stable.image.take_if(|_| super::pull::pinned_id(container).is_some());
+            stable.image.take_if(|_| super::pull::local_id(container).is_some());
             // Docker ties a container to the ID of its sandbox, so a new sandbox requires a new container.
             let request = label::fingerprint(&(stable, &name, sandbox_id));
             body.labels.get_or_insert_default().insert(label::REQUEST.to_owned(), request.clone());

@@ -17,6 +17,8 @@ use super::{Call, resolve};
 
 /// How long a submission waits for image digests. Slightly longer than the agent's own timeout.
 const DIGEST_TIMEOUT: Duration = Duration::from_millis(4500);
+/// How long a submission then waits for the nodes to list their own builds.
+const BUILDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum nodes asked for a digest, one after another. The first may lack registry credentials.
 const DIGEST_NODES: usize = 3;
 
@@ -28,7 +30,7 @@ pub(super) struct ImageReport {
 }
 
 /// Pins the job's new tags, and those that `update` or `pull: always` moves. The other images get no pin here,
-/// because applying the job copies their current one. Takes at most `DIGEST_TIMEOUT`.
+/// because applying the job copies their current one. Takes at most `DIGEST_TIMEOUT` and `BUILDS_TIMEOUT`.
 ///
 /// # Errors
 /// `refused` if the job must get the registry's image, and the registry does not name one.
@@ -50,7 +52,8 @@ pub(super) async fn pin_images(
     // An exported job has its passwords hidden, so restore them for the lookup. If that fails, the write
     // reports the error.
     let full = passwords::unredact(job.clone(), current);
-    let tags = images::tags(current, full.as_ref().unwrap_or(job), update);
+    let is_purged = state.jobs.get(&job.key).is_some_and(|record| record.purge);
+    let tags = images::tags(current.filter(|_| !is_purged), full.as_ref().unwrap_or(job), update);
     let (pins, report, failure) = choose(call, job, &tags).await;
     if let Some(error) = failure {
         return Err(error.hint("the job was not changed; check the image name and the registry"));
@@ -62,7 +65,10 @@ pub(super) async fn pin_images(
 /// Returns the changed pins, the report, and the error for an image that had to be resolved.
 async fn choose(call: Call<'_>, job: &Job, tags: &[Tag]) -> (Pins, ImageReport, Option<Error>) {
     let (mut pins, mut report, mut failure) = (Pins::new(), ImageReport::default(), None);
-    for (tag, lookup) in tags.iter().zip(look_up(call, job, tags).await) {
+    let mut lookups = look_up(call, job, tags).await;
+    find_builds(call, job, tags, &mut lookups).await;
+
+    for (tag, lookup) in tags.iter().zip(lookups) {
         let image = tag.image.clone();
         let note = match tag.choose(&lookup) {
             Choice::Keep(note) => note,
@@ -94,11 +100,7 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
         |tag: &Tag| Lookup { registry: tag.needs_registry().then(|| Err(no_docker.to_owned())), local: None };
     let mut lookups: Vec<Lookup> = tags.iter().map(unresolved).collect();
     let (state, deadline) = (call.cluster.snapshot(), Instant::now() + DIGEST_TIMEOUT);
-    let mut nodes = images::resolver_nodes(&state, job, usize::MAX);
-    if let Some((_, others)) = nodes.split_first_mut() {
-        others
-            .sort_by_cached_key(|node| tags.iter().all(|tag| tag.builder() != Some(&state.node_name(*node))));
-    }
+    let nodes = images::resolver_nodes(&state, job, DIGEST_NODES);
     let login = |image: &str| {
         let (id, login) = state.registry_login(&job.key.namespace, image)?;
         call.context.secret_store.login(&state, id, login).ok()
@@ -107,21 +109,14 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
         // The tags of an arbitrary node say nothing about the job.
         let is_own =
             number == 0 && (nodes.len() == 1 || images::own_nodes(&state, job).any(|own| own == node));
-        let name = state.node_name(node);
-        let asks_registry = number < DIGEST_NODES;
+        let own_name = state.nodes.get(&node).filter(|_| is_own).map(|node| &node.identity.name);
         let is_open = |lookup: &Lookup| {
-            asks_registry
-                && matches!(lookup.registry, Some(Err(_)))
-                && !lookup.local.as_ref().is_some_and(LocalTag::is_built)
+            matches!(lookup.registry, Some(Err(_))) && !lookup.local.as_ref().is_some_and(LocalTag::is_built)
         };
-        let open: Vec<_> = tags
-            .iter()
-            .zip(&mut lookups)
-            .filter(|(tag, it)| is_own || is_open(it) || tag.seeks_build_on(&name, it))
-            .collect();
+        let open: Vec<_> = tags.iter().zip(&mut lookups).filter(|(_, it)| is_own || is_open(it)).collect();
         let remaining = deadline.saturating_duration_since(Instant::now());
         if open.is_empty() || remaining.is_zero() {
-            continue;
+            break;
         }
         let requested = open.iter().map(|(tag, lookup)| read_digests::Image {
             name: tag.image.clone(),
@@ -130,14 +125,16 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
                 .clone()
                 .or_else(|| login(&tag.image))
                 .map(|Auth { username, password }| v1::Auth { username, password }),
-            local_only: lookup.registry.is_none() || !asks_registry,
+            local_only: lookup.registry.is_none(),
         });
         let kind = agent_request::Kind::Digests(v1::ReadDigests { images: requested.collect() });
         let request = call.agent_read(kind);
         let response = tokio::time::timeout(remaining, call.context.hub.call(node, request, remaining)).await;
         for (tag, lookup) in open {
             match (&response, &mut lookup.registry) {
-                (Ok(Ok(agent_response::Kind::Digests(found))), _) => merge(lookup, tag, found, &name, is_own),
+                (Ok(Ok(agent_response::Kind::Digests(found))), _) => {
+                    merge(lookup, &tag.image, found, own_name)
+                }
                 // A later node gets only the remaining time, so its timeout must not hide the registry's error.
                 (Ok(Err(error)), Some(Err(reason))) if reason.as_str() == no_docker => {
                     reason.clone_from(&error.message);
@@ -149,21 +146,67 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
     lookups
 }
 
-/// Adds a node's response for one image. `is_own` says whether that node is the job's.
-fn merge(lookup: &mut Lookup, tag: &Tag, found: &v1::Digests, node: &String, is_own: bool) {
-    let image = &tag.image;
-    let is_valid = |digest: &&String| ImageName::parse(&format!("{image}@{digest}")).is_ok();
-    let resolved = found.resolved.get(image).filter(is_valid).cloned().map(Ok);
+/// Asks all suitable nodes for the tags that no registry provides, and selects the build that the whole job runs.
+async fn find_builds(call: Call<'_>, job: &Job, tags: &[Tag], lookups: &mut [Lookup]) {
+    let open: Vec<_> = tags.iter().zip(lookups).filter(|(tag, lookup)| tag.seeks_builds(lookup)).collect();
+    if open.is_empty() {
+        return;
+    }
+
+    let state = call.cluster.snapshot();
+    let images = open.iter().map(|(tag, _)| read_digests::Image {
+        name: tag.image.clone(),
+        auth: None,
+        local_only: true,
+    });
+    let request = call.agent_read(agent_request::Kind::Digests(v1::ReadDigests { images: images.collect() }));
+    let nodes = images::resolver_nodes(&state, job, usize::MAX);
+    let asks: Vec<_> = nodes
+        .iter()
+        .map(|node| {
+            tokio::time::timeout(
+                BUILDS_TIMEOUT,
+                call.context.hub.call(*node, request.clone(), BUILDS_TIMEOUT),
+            )
+        })
+        .collect();
+    let answers = futures::future::join_all(asks).await;
+
+    let own_nodes: Vec<String> = images::own_nodes(&state, job).map(|node| state.node_name(node)).collect();
+    for (tag, lookup) in open {
+        let mut builds = Vec::from_iter(lookup.local.take_if(|local| local.is_built()));
+        for (node, answer) in nodes.iter().zip(&answers) {
+            if let Ok(Ok(agent_response::Kind::Digests(found))) = answer {
+                builds.extend(local_tag(&tag.image, found, &state.node_name(*node)));
+            }
+        }
+        lookup.local = tag.newest_build(builds, &own_nodes).or(lookup.local.take());
+    }
+}
+
+/// Adds a node's response for one image. `own_name` is the name of that node, if it is the job's.
+fn merge(lookup: &mut Lookup, image: &str, found: &v1::Digests, own_name: Option<&String>) {
+    let resolved = found.resolved.get(image).filter(|digest| is_digest(digest)).cloned().map(Ok);
     let answer = resolved.or_else(|| found.failed.get(image).cloned().map(Err));
     lookup.registry = answer.or(lookup.registry.take());
-    if let Some(local) = found.local.get(image) {
-        let id = local.id.as_ref().filter(is_valid).cloned();
-        let digests = local.digests.iter().filter(is_valid).cloned().collect();
-        let local = LocalTag { node: node.clone(), id, digests, is_running: local.is_running };
-        if is_own || (local.is_built() && tag.seeks_build_on(node, lookup)) {
-            lookup.local = Some(local);
-        }
+    if let Some(node) = own_name {
+        lookup.local = local_tag(image, found, node);
     }
+}
+
+fn local_tag(image: &str, found: &v1::Digests, node: &str) -> Option<LocalTag> {
+    let local = found.local.get(image)?;
+    Some(LocalTag {
+        node: node.to_owned(),
+        id: local.id.clone().filter(|id| is_digest(id)),
+        digests: local.digests.iter().filter(|digest| is_digest(digest)).cloned().collect(),
+        is_running: local.is_running,
+        tagged_at: local.tagged_at.map(proto::time::Timestamp),
+    })
+}
+
+fn is_digest(text: &str) -> bool {
+    ImageName::parse(&format!("image@{text}")).is_ok()
 }
 
 /// Performs a restart that resolves tags again. With `pull`, that applies to all tags, and only the groups with

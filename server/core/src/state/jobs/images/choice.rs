@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::api::jobs::ImageUpdate;
 use proto::model::{Auth, DEFAULT_REGISTRY, ImageName, Job, LocalImage, Pull};
+use proto::time::Timestamp;
 use proto::view::ImageState;
 
 use super::{Pin, pinnable, pins};
@@ -41,6 +42,7 @@ pub struct LocalTag {
     pub digests: Vec<String>,
     /// Whether a task on the node runs the image.
     pub is_running: bool,
+    pub tagged_at: Option<Timestamp>,
 }
 
 impl LocalTag {
@@ -104,21 +106,29 @@ impl Tag {
         self.policy == Pull::Always
     }
 
-    /// Returns the name of the node whose image the job got, if that image has no digest.
+    /// Returns whether the job's image may be a build on any node, because no registry provides it.
     #[must_use]
-    pub fn builder(&self) -> Option<&String> {
-        let local = self.current.as_ref().filter(|pin| pin.digest.is_none())?.local.as_ref()?;
-        local.id.as_ref().map(|_| &local.node)
+    pub fn seeks_builds(&self, lookup: &Lookup) -> bool {
+        let own = lookup.local.as_ref().filter(|local| local.id.is_some());
+        let has_no_source = match &self.current {
+            Some(pin) => pin.digest.is_none() && own.is_none_or(LocalTag::is_built),
+            None => own.is_none() && !matches!(lookup.registry, Some(Ok(_))),
+        };
+        self.policy == Pull::Missing && has_no_source
     }
 
-    /// Returns whether to look for a build on a node that does not run the job. Its tag may be left from long ago, so it
-    /// counts only if neither the job's node nor the registry has the image.
+    /// Returns the newest build that the job has or could get. `own_nodes` are the names of the nodes that run it.
     #[must_use]
-    pub fn seeks_build_on(&self, node: &String, lookup: &Lookup) -> bool {
-        let is_found = matches!(lookup.registry, Some(Ok(_)))
-            || lookup.local.as_ref().is_some_and(|local| local.id.is_some());
-        let may_change = self.is_new() || self.pulls || self.builder() == Some(node);
-        self.policy == Pull::Missing && may_change && !is_found
+    pub fn newest_build(&self, found: Vec<LocalTag>, own_nodes: &[String]) -> Option<LocalTag> {
+        let pinned = self.current.as_ref().and_then(|pin| pin.local.as_ref());
+        // A project follows its tags unasked, and another project may use the same tag on another node.
+        let accepts_any_node = self.is_new() || !self.follows_local;
+        let counts = |build: &LocalTag| {
+            let is_source = pinned.is_some_and(|pinned| pinned.node == build.node || pinned.id == build.id);
+            let is_newer = pinned.is_none_or(|pinned| build.tagged_at > pinned.tagged_at);
+            is_source || (is_newer && (accepts_any_node || own_nodes.contains(&build.node)))
+        };
+        found.into_iter().filter(LocalTag::is_built).filter(counts).max_by_key(|build| build.tagged_at)
     }
 
     /// Returns whether to ask the registry. Docker Hub counts each lookup toward its pull limit, so it is asked only
@@ -208,7 +218,8 @@ impl Tag {
     }
 
     fn pin(&self, digest: Option<&String>, lookup: &Lookup) -> Choice {
-        let local = lookup.local.as_ref().map(|LocalTag { node, id, .. }| LocalImage {
+        let local = lookup.local.as_ref().map(|LocalTag { node, id, tagged_at, .. }| LocalImage {
+            tagged_at: tagged_at.filter(|_| digest.is_none()),
             node: node.clone(),
             id: id.clone(),
             is_pinned: self.follows_local && digest.is_none() && id.is_some() && !self.is_always_pulled(),
@@ -223,9 +234,9 @@ fn seen_on<'p>(pin: &'p Pin, local: &LocalTag) -> Option<&'p Option<String>> {
 }
 
 fn runs(pin: &Pin, local: &LocalTag) -> bool {
-    match (&pin.digest, seen_on(pin, local)) {
+    match (&pin.digest, pin.local.as_ref().map(|pinned| &pinned.id)) {
         (Some(digest), _) => local.digests.contains(digest),
-        (None, Some(seen @ Some(_))) => *seen == local.id,
+        (None, Some(id @ Some(_))) if *id == local.id || seen_on(pin, local).is_some() => *id == local.id,
         (None, _) => local.is_running,
     }
 }

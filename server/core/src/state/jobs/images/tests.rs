@@ -45,7 +45,7 @@ impl Site {
         let digests = id.iter().filter(|id| !id.starts_with("built")).cloned().collect();
         let lookup = Lookup {
             registry: tag.needs_registry().then(|| self.registry.map(str::to_owned).map_err(str::to_owned)),
-            local: Some(LocalTag { node: self.node.to_owned(), id, digests, is_running: false }),
+            local: Some(LocalTag { node: self.node.to_owned(), id, digests, ..LocalTag::default() }),
         };
         match tag.choose(&lookup) {
             Choice::Keep(None) => "unchanged".to_owned(),
@@ -181,4 +181,26 @@ fn pull_always_applies_to_every_spelling_of_a_tag() {
     let job = job_of(&[("web", Pull::Missing), ("web:1", Pull::Missing), ("web:latest", Pull::Always)]);
     let tags = tags(Some(&job), &job, &ImageUpdate::default());
     assert_eq!(tags.iter().map(Tag::is_always_pulled).collect::<Vec<_>>(), [true, false, true]);
+}
+
+#[test]
+fn only_a_later_build_on_another_node_replaces_the_pinned_one() {
+    let build = |node: &str, at| LocalTag {
+        node: node.into(),
+        id: Some(format!("built{at}")),
+        tagged_at: Some(proto::time::Timestamp(at)),
+        ..LocalTag::default()
+    };
+    let LocalTag { node, id, tagged_at, .. } = build("n1", 5);
+    let mut job = job_of(&[(IMAGE, Pull::Missing)]);
+    let local = Some(LocalImage { node, id, tagged_at, is_pinned: false });
+    pin(&mut job, &[(IMAGE.to_owned(), Pin { digest: None, local })].into());
+
+    let newest = |follows_local, found| {
+        let tag = tags(Some(&job), &job, &ImageUpdate { follows_local, ..ImageUpdate::default() }).remove(0);
+        tag.newest_build(found, &["n2".into()]).map(|build| build.node).unwrap_or_default()
+    };
+    assert_eq!(newest(false, vec![build("n1", 5), build("n2", 6), build("n3", 7)]), "n3");
+    assert_eq!(newest(true, vec![build("n1", 5), build("n2", 6), build("n3", 7)]), "n2");
+    assert_eq!(newest(true, vec![build("n2", 4)]), "", "the builder is down");
 }
