@@ -174,7 +174,7 @@ async fn find_builds(call: Call<'_>, job: &Job, tags: &[Tag], lookups: &mut [Loo
 
     let own_nodes: Vec<String> = images::own_nodes(&state, job).map(|node| state.node_name(node)).collect();
     for (tag, lookup) in open {
-        let mut builds = Vec::from_iter(lookup.local.take_if(|local| local.is_built()));
+        let mut builds = Vec::from_iter(lookup.local.take_if(|local| local.may_be_built()));
         for (node, answer) in nodes.iter().zip(&answers) {
             if let Ok(Ok(agent_response::Kind::Digests(found))) = answer {
                 builds.extend(local_tag(&tag.image, found, &state.node_name(*node)));

@@ -51,6 +51,12 @@ impl LocalTag {
     pub const fn is_built(&self) -> bool {
         self.id.is_some() && self.digests.is_empty()
     }
+
+    /// The containerd store lists the ID of every image as its digest, so a build looks like a pulled image.
+    #[must_use]
+    pub fn may_be_built(&self) -> bool {
+        self.id.as_ref().is_some_and(|id| self.digests.iter().all(|digest| digest == id))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,7 +117,7 @@ impl Tag {
     pub fn seeks_builds(&self, lookup: &Lookup) -> bool {
         let own = lookup.local.as_ref().filter(|local| local.id.is_some());
         let has_no_source = match &self.current {
-            Some(pin) => pin.digest.is_none() && own.is_none_or(LocalTag::is_built),
+            Some(pin) => pin.digest.is_none() && own.is_none_or(LocalTag::may_be_built),
             None => own.is_none() && !matches!(lookup.registry, Some(Ok(_))),
         };
         self.policy == Pull::Missing && has_no_source
@@ -128,7 +134,9 @@ impl Tag {
             let is_newer = pinned.is_none_or(|pinned| build.tagged_at > pinned.tagged_at);
             is_source || (is_newer && (accepts_any_node || own_nodes.contains(&build.node)))
         };
-        found.into_iter().filter(LocalTag::is_built).filter(counts).max_by_key(|build| build.tagged_at)
+
+        let builds = found.into_iter().filter(LocalTag::may_be_built).filter(counts);
+        builds.max_by_key(|build| build.tagged_at).map(|build| LocalTag { digests: Vec::new(), ..build })
     }
 
     /// Returns whether to ask the registry. Docker Hub counts each lookup toward its pull limit, so it is asked only
