@@ -27,7 +27,7 @@ fn compose_project_moves_as_a_whole_once_the_target_has_its_images() {
         "init: true, command: [sh, -c, 'echo row >>/data/rows; exec sleep 999']",
     );
     let project = format!(
-        "name: shop\nvolumes: {{files: }}\nservices:\n  db: {{image: 'local.invalid/kept:1', {task}}}\n  \
+        "name: shop\nvolumes: {{files: }}\nservices:\n  db: {{image: 'local.invalid/kept:1', pull_policy: never, {task}}}\n  \
          web: {{image: '{IMAGE}', {task}, volumes: ['files:/data'], depends_on: [db]}}\n  \
          cache: {{image: '{IMAGE}', init: true, command: [sleep, '999']}}"
     );
