@@ -284,13 +284,8 @@ impl Images {
 }
 
 async fn find_in_docker(client: &Docker, key: &ImageKey) -> io::Result<ImageInspect> {
-    let names = match key.local_id() {
-        // Each build of a tag has another ID, also after the rebuild of a node.
-        Some(id) => vec![copy_tag(key), id, key.name().to_owned()],
-        None => vec![copy_tag(key), key.reference.clone()],
-    };
-
-    for name in names {
+    let original = key.local_id().unwrap_or_else(|| key.reference.clone());
+    for name in [copy_tag(key), original] {
         if let Ok(found) = client.inspect_image(&name).await {
             return Ok(found);
         }
