@@ -167,7 +167,10 @@ fn image_of_one_node_starts_on_the_others_and_outlives_that_node() {
     let mut world = World::start(3);
     let build = |node: usize, page: &str| {
         let config = json!({"Cmd": ["sh", "-c", format!("echo -n {page} >/page; exec sleep 1000")]});
-        world.nodes[node].image(IMAGE, &config);
+        // These images have no date. Like a build, `docker tag` records one.
+        world.nodes[node].image(&format!("{page}:1"), &config);
+        let tag = format!("POST /images/{page}:1/tag?repo=localhost/web&tag=1");
+        world.nodes[node].call(&tag, &Value::Null).expect("Docker responds");
     };
     world.write("web.yml", &format!("name: web\nimage: {IMAGE}\nstop_timeout: 1s\n{SETTINGS}"));
     world.run("node cordon n0", 0);
