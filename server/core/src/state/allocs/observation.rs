@@ -24,7 +24,7 @@ pub const FLAP_WINDOW: Duration = Duration::from_secs(60);
 pub enum LinkFault {
     /// The node is lost again and again.
     Flapping,
-    /// Most of its peers cannot reach its tunnel port.
+    /// Most of its peers, or all its neighbors, cannot reach its tunnel port.
     Isolated,
     /// Some of its peers cannot reach its tunnel port. Either end may have the fault.
     Partitioned,
