@@ -22,6 +22,7 @@ use super::connection::Peer;
 use super::routes::ActiveRoute;
 use super::spool::Queue;
 use super::stall;
+use super::workers::Worker;
 
 /// An upload may take any time, but must not pause for longer than this.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -220,9 +221,9 @@ impl Body for Upload {
 
 impl Reply {
     /// Returns a forwarded response that the copy can finish before the client has read it.
-    pub(super) fn buffered(body: Incoming, exchange: Box<Exchange>, queue: Queue) -> Self {
+    pub(super) fn buffered(body: Incoming, exchange: Box<Exchange>, queue: Queue, worker: Worker) -> Self {
         let (permits, peer) = (exchange.permits.clone(), exchange.peer.clone());
-        let body = Buffered::read_ahead(Self::Forwarded { body, exchange }, queue);
+        let body = Buffered::read_ahead(Self::Forwarded { body, exchange }, queue, worker);
         Self::Buffered { body, permits, _peer: peer }
     }
 }

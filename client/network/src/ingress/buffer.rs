@@ -1,7 +1,6 @@
 //! Buffers the bodies of a route with `buffer`, so that a slow client occupies no worker of the application.
 
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -9,13 +8,9 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body, SizeHint};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
 
 use super::spool::Queue;
-
-/// A client without space keeps a copy waiting only while it reads this much in each period.
-const MIN_READ_BYTES: usize = 512 << 10;
-const READ_PERIOD: Duration = Duration::from_secs(3);
+use super::workers::Worker;
 
 /// A body that comes from a [`Queue`]. It has no trailers.
 pub(super) struct Buffered {
@@ -48,12 +43,13 @@ impl Buffered {
     pub(super) fn read_ahead(
         body: impl Body<Data = Bytes, Error = io::Error> + Unpin + Send + 'static,
         mut queue: Queue,
+        worker: Worker,
     ) -> Self {
         let remaining = body.size_hint().exact();
         let (sender, mut receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             // The space stays taken until the client reads on. Otherwise each of its next responses would fill it again.
-            if let Err(error) = relay(body, &mut queue, &sender).await {
+            if let Err(error) = relay(body, &mut queue, worker, &sender).await {
                 sender.send(Err(error)).await.ok();
             }
         });
@@ -85,33 +81,24 @@ impl fmt::Debug for Buffered {
     }
 }
 
-/// Passes a body to its client through a queue. While the queue is full, the sender of the body waits for the client.
-/// That occupies a worker, so it fails instead if the client occupies two already, or if it has filled its space with other
-/// responses and hardly reads this one.
+/// Passes a body to its client through a queue. While the queue is full, the worker waits for the client, if it may.
 async fn relay(
     mut body: impl Body<Data = Bytes, Error = io::Error> + Unpin,
     queue: &mut Queue,
+    worker: Worker,
     client: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let mut is_full = false;
-    let mut waiting = None;
-    let mut read_bytes = 0;
-    let mut period_end = Instant::now();
+    let mut has_been_full = false;
+    let mut waiting = Box::pin(worker.wait());
     loop {
         tokio::select! {
             biased;
             () = client.closed() => return Ok(()),
+            error = &mut waiting, if has_been_full => return Err(error),
             Ok(slot) = client.reserve(), if !queue.is_empty() => {
-                let part = queue.pop().await?;
-                read_bytes += part.len();
-                slot.send(Ok(part));
+                slot.send(Ok(queue.pop().await?));
                 is_full &= !queue.is_empty();
-            }
-            () = sleep_until(period_end), if is_full => {
-                if read_bytes < MIN_READ_BYTES && queue.is_crowded_out() {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-                (read_bytes, period_end) = (0, Instant::now() + READ_PERIOD);
             }
             frame = body.frame(), if !is_full => {
                 let Some(frame) = frame else { break };
@@ -124,14 +111,7 @@ async fn relay(
                 }
 
                 is_full = queue.push(&bytes).await.is_err();
-                if is_full && waiting.is_none() {
-                    waiting = Some(queue.start_waiting()?);
-                }
-
-                // The time in which the copy has not waited does not count against the client.
-                if is_full && period_end <= Instant::now() {
-                    (read_bytes, period_end) = (0, Instant::now() + READ_PERIOD);
-                }
+                has_been_full |= is_full;
             }
         }
     }

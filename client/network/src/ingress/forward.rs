@@ -19,6 +19,7 @@ use super::outcome::{Outcome, Visitor};
 use super::request::{Answer, Received, owner_of};
 use super::routes::ActiveRoute;
 use super::spool::PART_BYTES;
+use super::workers::Worker;
 use super::{Ingress, compress, sticky};
 
 pub(super) struct Admitted<'o> {
@@ -31,7 +32,7 @@ pub(super) struct Admitted<'o> {
 
 impl Ingress {
     pub(super) async fn forward(
-        &self,
+        self: &Arc<Self>,
         route: &ActiveRoute,
         admitted: Admitted<'_>,
         outcome: &mut Outcome<'_>,
@@ -79,9 +80,12 @@ impl Ingress {
             // A small response fits into the buffers of the sockets, and gRPC needs its trailers.
             let is_small = response.size_hint().exact().is_some_and(|bytes| bytes <= PART_BYTES as u64);
             let permits = exchange.permits.clone();
-            let response = if route.spec.buffer && protocol != Protocol::Http2 && !is_small {
+            let is_buffered = route.spec.buffer && protocol != Protocol::Http2 && !is_small;
+            let response = if is_buffered && let Some(copy) = outcome.alloc() {
                 let queue = self.spool.responses.queue(&route.job, &client);
-                response.map(|body| Reply::buffered(body, exchange, queue))
+                let worker =
+                    Worker { ingress: self.clone(), route: route.clone(), copy, client: client.clone() };
+                response.map(|body| Reply::buffered(body, exchange, queue, worker))
             } else {
                 response.map(|body| Reply::Forwarded { body, exchange })
             };

@@ -23,6 +23,7 @@ mod sticky;
 mod tcp;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 use std::convert::Infallible;
 use std::io;

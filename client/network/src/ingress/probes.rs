@@ -1,4 +1,4 @@
-//! Sends the probes that [`client_core::ingress::health`] asks for.
+//! Sends the ingress's own requests, such as the probes that [`client_core::ingress::health`] asks for.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -23,6 +23,8 @@ use super::routes::ActiveRoute;
 
 /// The body of a response is read for this long, because a reset would fill the application's log with errors.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);
+/// A free worker answers a cheap request within this time.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(1);
 
 enum Failure {
     Unreachable(std::io::Error),
@@ -87,6 +89,12 @@ impl Ingress {
             }
         };
         ProbeResult::Failed(state, format!("GET {}{} {cause}", route.spec.host, probe.path))
+    }
+
+    /// Returns whether a new request ends promptly, with any result. Every public site gets requests for this path.
+    pub(super) async fn has_free_worker(&self, route: &ActiveRoute, alloc: AllocId) -> bool {
+        let path = format!("{}/robots.txt", route.spec.path.trim_end_matches('/'));
+        timeout(WORKER_TIMEOUT, self.get(route, alloc, &path, Version::HTTP_11)).await.is_ok()
     }
 
     /// Requests a page from one copy, on a new connection.

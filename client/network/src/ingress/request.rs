@@ -70,7 +70,7 @@ impl Ingress {
 
     /// Answers ACME challenges and redirects to HTTPS. Passes every other request to its route.
     async fn dispatch<'r>(
-        &self,
+        self: &Arc<Self>,
         routes: &'r Routes,
         head: Parts,
         body: Upload,
@@ -112,7 +112,7 @@ impl Ingress {
 
     /// Applies the access rules and the limits of a route, and then redirects or forwards the request.
     async fn serve_route(
-        &self,
+        self: &Arc<Self>,
         route: &ActiveRoute,
         request: Received,
         origin: &Origin,

@@ -24,10 +24,6 @@ const CLIENT_SHARES: usize = 8;
 const BODY_SHARES: usize = 9;
 /// The capacity is at most this percentage of the free disk space, because the node's volumes may be on that disk too.
 const DISK_PERCENT: usize = 75;
-/// The files of one page take fewer MiB than this, so they never crowd each other out.
-const PAGE_MIB: usize = 16;
-/// One client occupies at most this many workers. gunicorn recommends at least three.
-const MAX_WAITING: usize = 2;
 
 /// Returns the free MiB on the disk of a directory.
 type Measure = fn(&OwnedFd) -> io::Result<usize>;
@@ -37,6 +33,8 @@ type Measure = fn(&OwnedFd) -> io::Result<usize>;
 pub struct Spool {
     pub(super) uploads: Arc<Space>,
     pub(super) responses: Arc<Space>,
+    /// Only counts the responses of each client whose workers wait for space.
+    pub(super) waiting: Pool,
 }
 
 /// The disk space for one direction.
@@ -46,8 +44,6 @@ pub(super) struct Space {
     measure: Measure,
     pub(super) by_job: Pool,
     pub(super) by_client: Pool,
-    /// Only counts the bodies of each client whose senders have to wait.
-    waiting: Pool,
 }
 
 /// The bytes of one body that have been received, but not passed on.
@@ -78,18 +74,17 @@ impl Spool {
         let uploads = Space {
             directory: directory.try_clone()?,
             measure,
-            waiting: Pool::new("waiting uploads", u32::MAX as usize),
             by_job: Pool::new("MiB of buffered uploads", CAPACITY),
             by_client: Pool::new("MiB of buffered uploads by client", CAPACITY).with_shares(CLIENT_SHARES),
         };
         let responses = Space {
             directory,
             measure,
-            waiting: Pool::new("waiting responses", u32::MAX as usize),
             by_job: Pool::new("MiB of buffered responses", CAPACITY),
             by_client: Pool::new("MiB of buffered responses by client", CAPACITY).with_shares(CLIENT_SHARES),
         };
-        Ok(Self { uploads: Arc::new(uploads), responses: Arc::new(responses) })
+        let waiting = Pool::new("waiting responses", u32::MAX as usize);
+        Ok(Self { uploads: Arc::new(uploads), responses: Arc::new(responses), waiting })
     }
 }
 
@@ -149,23 +144,6 @@ impl Queue {
             ));
         }
         Ok(permits)
-    }
-
-    /// Returns whether the client's other bodies hold most of its space. At most one large body of a client is exempt.
-    pub(super) fn is_crowded_out(&self) -> bool {
-        let own = self.permits.len();
-        self.space.by_client.held_by(&self.client) - own >= own.max(PAGE_MIB)
-    }
-
-    /// Counts this body as one that keeps its sender waiting. Fails if its client has too many of those.
-    pub(super) fn start_waiting(&self) -> io::Result<Permit> {
-        let Space { waiting, by_client, .. } = &*self.space;
-        let permit = waiting.try_acquire(&self.client, 1).map_err(io::Error::other)?;
-
-        if waiting.held_by(&self.client) > MAX_WAITING && by_client.held_by(&self.client) >= PAGE_MIB {
-            return Err(io::ErrorKind::QuotaExceeded.into());
-        }
-        Ok(permit)
     }
 
     /// Appends bytes. If the disk does not take them, this fails, but they stay queued in memory.
@@ -244,9 +222,7 @@ mod tests {
             }
         }
 
-        assert_eq!(queues.each_ref().map(Queue::is_crowded_out), [false, true, true, false]);
-        let waiting = queues.each_ref().map(Queue::start_waiting);
-        assert_eq!(waiting.map(|permit| permit.is_ok()), [true, true, false, true]);
+        assert!(queues[..3].iter().map(Queue::len).sum::<u64>() < 40 * MIB);
         assert!(queues[3].len() > 20 * MIB, "the second client has its own share");
     }
 }

@@ -247,37 +247,48 @@ async fn buffered_response_is_compressed_only_as_its_client_reads() {
     assert!(received == text);
 }
 
+/// Answers one request at a time, like a worker of gunicorn.
+async fn serve_downloads(listener: Arc<TcpListener>, bytes: usize) {
+    while let Ok((mut socket, _)) = listener.accept().await {
+        let mut request = [0; 4096];
+        let is_download = socket.read(&mut request).await.is_ok() && request.starts_with(b"GET /file");
+        let body = "x".repeat(if is_download { bytes } else { 2 });
+        let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
+        socket.write_all((head + &body).as_bytes()).await.ok();
+    }
+}
+
 #[tokio::test]
-async fn client_with_a_full_space_keeps_a_copy_waiting_only_while_it_reads() {
-    let fixture = Fixture::with(|route| route.buffer = true).await;
-    let space = &fixture.ingress.spool.responses.by_client;
-    let owner = pool::Owner::Address([192, 0, 2, 1].into());
-    let mut taken = Vec::from_iter(std::iter::from_fn(|| space.try_acquire(&owner, 1).ok()));
-    let length = 3 << 20;
-    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{}", "x".repeat(length));
+async fn client_with_a_full_space_occupies_at_most_two_workers_and_never_the_last() {
+    const BYTES: usize = 12 << 20;
 
-    let mut backend = fixture.backend().await;
-    let mut reader = fixture.client(GET).await;
-    read_header(&mut backend).await;
-    let read = async {
-        tokio::time::sleep(SECOND / 2).await;
-        reader.read_to_end(&mut Vec::new()).await.unwrap()
-    };
-    let (_, received) = tokio::join!(backend.write_all(response.as_bytes()), read);
-    assert!(received > length, "a client that reads gets its download");
-    drop(backend);
+    for (workers, expected) in [(1, 0), (2, 1), (4, 2)] {
+        let fixture = Fixture::with(|route| route.buffer = true).await;
+        let space = &fixture.ingress.spool.responses.by_client;
+        let owner = pool::Owner::Address([192, 0, 2, 1].into());
+        let _taken = Vec::from_iter(std::iter::from_fn(|| space.try_acquire(&owner, 1).ok()));
 
-    for has_space in [false, true] {
-        let mut backend = fixture.backend().await;
-        let mut client = fixture.client(GET).await;
-        read_header(&mut backend).await;
-        let sent = timeout(30 * SECOND, backend.write_all(response.as_bytes()))
-            .await
-            .expect("the copy does not wait");
+        let listener = Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
+        fixture.set_copy(true, vec![listener.local_addr().unwrap()]);
+        for _ in 0..workers {
+            tokio::spawn(serve_downloads(listener.clone(), BYTES));
+        }
 
-        let received = client.read_to_end(&mut Vec::new()).await.unwrap();
-        assert_eq!((sent.is_ok(), received > length), (has_space, has_space));
-        taken.clear();
+        let download = request("GET /file", "");
+        let mut clients = vec![fixture.client(&download).await];
+        sleep(2 * SECOND).await;
+        for _ in 0..8 {
+            clients.push(fixture.client(&download).await);
+            sleep(SECOND / 10).await;
+        }
+        // Eight probes in a row would exceed the route's timeout.
+        assert_status(&read_header(&mut fixture.client(GET).await).await, 200);
+
+        let mut complete = 0;
+        for mut client in clients.into_iter().rev() {
+            complete += usize::from(client.read_to_end(&mut Vec::new()).await.unwrap() > BYTES);
+        }
+        assert_eq!(complete, expected, "with {workers} workers");
     }
 }
 
