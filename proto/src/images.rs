@@ -10,6 +10,9 @@ use crate::model::{Container, Pull};
 /// Starts the name of an image that `minijob run` has built and uploaded. No registry has that name.
 pub const BUILT_PREFIX: &str = "minijob.internal/";
 
+/// The condition of a node that runs its own image with a tag, because no node has the job's build.
+pub const LOST_IMAGE_CONDITION: &str = "lost image";
+
 /// Separates the tag of an image that has no digest from Docker's ID for it.
 const LOCAL_SEPARATOR: &str = "@docker:";
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::List;
 use crate::catalog::{TURNED_OFF, UNREACHABLE_PREFIX};
+use crate::images::LOST_IMAGE_CONDITION;
 use crate::model::named::named_enum;
 use crate::model::{MonitoredKind, MonitoredResource, NodeIdentity};
 
@@ -99,6 +100,10 @@ impl Diagnosis {
             }
             MonitoredKind::Agent if name.contains(UNREACHABLE_PREFIX) => {
                 (Topic::Ports, "allow that port in the firewalls of the host and of the provider".to_owned())
+            }
+            MonitoredKind::Agent if name == LOST_IMAGE_CONDITION => {
+                let fix = "run `minijob restart JOB --pull` for each job whose status has this warning";
+                return Some(Self::warning(Topic::Docker, condition.down_message(node), fix));
             }
             MonitoredKind::Agent => (Topic::Nodes, read_log),
         };

@@ -198,6 +198,43 @@ fn image_of_one_node_starts_on_the_others_and_outlives_that_node() {
     world.cluster.kill_node(1);
     world.wait_healthy_on("n2");
     assert_eq!(world.page(), "second");
+
+    world.write("later.yml", &format!("name: later\nimage: {IMAGE}\nstop_timeout: 1s\n{SETTINGS}"));
+    world.run("run app/later.yml", 0);
+    assert_eq!(world.run("exec later -- cat /page", 0).stdout, "second");
+}
+
+#[test]
+fn lost_build_of_a_node_is_reported_and_a_purge_forgets_it() {
+    let world = World::start(1);
+    let build = |page: &str| {
+        let config = json!({"Cmd": ["sh", "-c", format!("echo -n {page} >/page; exec sleep 1000")]});
+        world.nodes[0].image("localhost/web:1", &config);
+    };
+    world.write("web.yml", &format!("name: web\nimage: localhost/web:1\nstop_timeout: 1s\n{SETTINGS}"));
+    build("first");
+    world.run("run app/web.yml", 0);
+
+    build("second");
+    world.run("stop --purge web", 0);
+    world.run("run app/web.yml", 0);
+    assert_eq!(world.page(), "second");
+
+    world.run("stop --wait web", 0);
+    until(TIMEOUT, "the image is gone", || {
+        world.nodes[0].call("DELETE /images/localhost/web:1", &Value::Null)
+    });
+    build("third");
+    world.run("start web", 0);
+    until(TIMEOUT, "`why` names the remedy", || {
+        let why = world.cluster.run(&["why", "web"]).stdout;
+        if why.contains("--pull` deploys the newest build") { Ok(()) } else { Err(why) }
+    });
+    let report = world.cluster.run(&["doctor"]).stdout;
+    assert!(report.lines().any(|line| line.starts_with("warning") && line.contains("docker")), "{report}");
+
+    assert!(world.run("restart web --pull", 0).stdout.contains("updating to"));
+    assert_eq!(world.page(), "third");
 }
 
 /// The containerd store cannot save a pulled layer that it already had from a loaded image. It also keeps an image that

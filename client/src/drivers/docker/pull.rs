@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bollard::Docker;
 use bollard::query_parameters::ListContainersOptions;
-use proto::images::{ImageKey, docker_architecture};
+use proto::images::{ImageKey, LOST_IMAGE_CONDITION, docker_architecture};
 use proto::model::{Auth, ImageName, Pull};
 use proto::wire::v1::LocalTag;
 use tokio_util::sync::CancellationToken;
@@ -119,7 +119,10 @@ impl Shared {
         let _shown = ShownProgress(self, id);
         match self.load_copy(client, id, (container, key), token).await? {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                tracing::warn!(image = %key, "no node has this build; using the node's own image with that tag");
+                // Every token can read a node's conditions, so this one does not name the image.
+                let message = "no node has the build that this job was deployed with, so each node needs its own image \
+                               with that tag; `minijob restart JOB --pull` deploys the newest build and keeps copies of it";
+                self.report_as(id.alloc, LOST_IMAGE_CONDITION, message);
                 Ok(())
             }
             Err(error) => {

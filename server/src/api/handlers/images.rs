@@ -180,6 +180,11 @@ async fn find_builds(call: Call<'_>, job: &Job, tags: &[Tag], lookups: &mut [Loo
                 builds.extend(local_tag(&tag.image, found, &state.node_name(*node)));
             }
         }
+
+        // A copy has no tag in Docker, and it may be all that is left.
+        if tag.is_new() && !builds.iter().any(LocalTag::may_be_built) {
+            builds = images::deployed_builds(&state, &job.key.namespace, &tag.image);
+        }
         lookup.local = tag.newest_build(builds, &own_nodes).or(lookup.local.take());
     }
 }

@@ -83,6 +83,18 @@ pub fn carry_over(current: Option<&Job>, job: &mut Job) {
     pin(job, &kept);
 }
 
+/// Returns the builds of a tag that the jobs of a namespace run. The cluster keeps copies of them.
+#[must_use]
+pub fn deployed_builds(state: &State, namespace: &str, image: &str) -> Vec<LocalTag> {
+    let records = state.jobs.values().filter(|record| record.key.namespace == namespace);
+    let users = records.flat_map(|record| containers(&record.current().job));
+    let builds =
+        users.filter(|it| it.image == image && it.digest.is_none()).filter_map(|it| it.local.clone());
+    builds
+        .map(|LocalImage { node, id, tagged_at, .. }| LocalTag { node, id, tagged_at, ..LocalTag::default() })
+        .collect()
+}
+
 /// Returns the nodes that the job is pinned to, and then those that run it. A node can appear several times.
 pub fn own_nodes<'s>(state: &'s State, job: &'s Job) -> impl Iterator<Item = NodeId> + 's {
     let named = job.groups.values().filter_map(|group| group.placement.node.as_ref()).flat_map(|name| {
