@@ -52,7 +52,16 @@ impl ImageConfig {
     /// Returns the absolute paths at which Docker looks for the program that the image starts.
     pub(crate) fn command_paths(&self) -> Vec<PathBuf> {
         let Some(Execution { entrypoint, cmd, env, working_dir }) = &self.config else { return Vec::new() };
-        let Some(program) = entrypoint.iter().chain(cmd).flatten().next() else { return Vec::new() };
+        let words: Vec<&str> = entrypoint.iter().chain(cmd).flatten().map(String::as_str).collect();
+        let program = match words[..] {
+            // This is the shell form of `CMD` and `ENTRYPOINT`.
+            ["/bin/sh", "-c", line, ..] => {
+                line.split_whitespace().find(|word| *word != "exec" && !word.contains('='))
+            }
+            _ => words.first().copied(),
+        };
+        let Some(program) = program else { return Vec::new() };
+
         let workdir = Path::new("/").join(working_dir.as_deref().unwrap_or_default());
         if program.contains('/') {
             return vec![workdir.join(program)];

@@ -3,7 +3,7 @@
 //! The configuration does not prove it: Docker writes the requested platform there, whatever the build has copied.
 
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use proto::images::Digest;
 
@@ -12,13 +12,21 @@ use crate::saved::SavedImage;
 /// The bytes of an ELF header up to the end of `e_machine`.
 const HEADER_BYTES: usize = 20;
 const EXECUTABLE: u32 = 0o111;
+/// Each link costs another pass over the layers.
+const MAX_LINKS: usize = 3;
 
-/// An executable file or a link, with its architecture if it is a known kind of binary.
-type Program = (PathBuf, Option<&'static str>);
+/// An executable file or a link.
+struct Program {
+    path: PathBuf,
+    /// `None` unless it is a known kind of binary.
+    architecture: Option<&'static str>,
+    /// The absolute target of a symbolic link.
+    target: Option<PathBuf>,
+}
 
 impl SavedImage {
     /// Returns the architecture that the image needs instead of `expected`. The program that it starts decides.
-    /// If that is a script or a link, the lowest layer with binaries decides.
+    /// If that is a script, the lowest layer with binaries decides.
     ///
     /// # Errors
     /// If a layer cannot be read.
@@ -29,9 +37,9 @@ impl SavedImage {
 
         for layer in self.config.layers() {
             let mut foreign = None;
-            let native = self.find_program(layer, |(_, found)| {
-                foreign = foreign.or(*found);
-                *found == Some(expected)
+            let native = self.find_program(layer, |program| {
+                foreign = foreign.or(program.architecture);
+                program.architecture == Some(expected)
             })?;
 
             if native.is_some() {
@@ -45,14 +53,24 @@ impl SavedImage {
     }
 
     fn architecture_of_command(&self) -> io::Result<Option<&'static str>> {
-        let paths = self.config.command_paths();
+        let mut paths = self.config.command_paths();
+        for _ in 0..=MAX_LINKS {
+            match self.topmost_program(&paths)? {
+                Some(Program { target: Some(target), .. }) => paths = vec![target],
+                found => return Ok(found.and_then(|program| program.architecture)),
+            }
+        }
+        Ok(None)
+    }
+
+    fn topmost_program(&self, paths: &[PathBuf]) -> io::Result<Option<Program>> {
         if paths.is_empty() {
             return Ok(None);
         }
 
         for layer in self.config.layers().iter().rev() {
-            if let Some((_, found)) = self.find_program(layer, |(path, _)| paths.contains(path))? {
-                return Ok(found);
+            if let Some(found) = self.find_program(layer, |program| paths.contains(&program.path))? {
+                return Ok(Some(found));
             }
         }
         Ok(None)
@@ -69,13 +87,29 @@ impl SavedImage {
                 continue;
             }
 
-            let program = (Path::new("/").join(entry.path()?), architecture_of(entry));
+            let path = Path::new("/").join(entry.path()?);
+            let target = entry.link_name()?.filter(|_| entry.header().entry_type().is_symlink());
+            let target = target.map(|target| resolve_link(&path, &target));
+
+            let program = Program { path, target, architecture: architecture_of(entry) };
             if is_wanted(&program) {
                 return Ok(Some(program));
             }
         }
         Ok(None)
     }
+}
+
+fn resolve_link(link: &Path, target: &Path) -> PathBuf {
+    let mut resolved = link.parent().unwrap_or(link).to_owned();
+    for component in target.components() {
+        if component == Component::ParentDir {
+            resolved.pop();
+        } else {
+            resolved.push(component);
+        }
+    }
+    resolved
 }
 
 /// Knows only the systems for which minijob is released. The numbers are from `elf.h` and `mach-o/loader.h`.

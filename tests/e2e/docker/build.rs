@@ -125,7 +125,8 @@ fn built_image_fails_over_and_rolls_back_without_its_builder() {
     proto::fs::write_atomic(&path, &program, 0o755).expect("writable");
     let foreign_command = format!("FROM {BASE}\nWORKDIR /app\nCOPY foreign .\nCMD [\"./foreign\"]");
     let foreign_base = format!("FROM scratch\nCOPY foreign /\nCOPY --from={BASE} /bin/busybox /helper");
-    for dockerfile in [foreign_command, foreign_base] {
+    let foreign_link = format!("{foreign_command}\nRUN ln -s ../app/foreign link\nCMD A=1 exec ./link");
+    for dockerfile in [foreign_command, foreign_link, foreign_base] {
         world.write("Dockerfile", &dockerfile);
         assert!(world.run(&deploy, 1).stderr.contains("but the nodes need linux/"));
     }
