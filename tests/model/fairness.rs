@@ -80,6 +80,8 @@ proptest! {
                 let request = after.state.jobs.get(job).unwrap().current().job.groups[group].resources();
                 let free = free_after_stops(&after.state, alloc.node);
                 prop_assert!(request.cpu_millis <= free.0 && request.memory_bytes <= free.1, "the victims do not free enough capacity");
+                let held = reference::held_against(&after.state, after.state.jobs.get(job).unwrap(), alloc.node);
+                let free = held.iter().fold(free, |free, one| (free.0 - one.cpu_millis, free.1 - one.memory_bytes));
                 let without = (free.0 - alloc.resources.cpu_millis, free.1 - alloc.resources.memory_bytes);
                 // Several waiting allocations of the group may share the node.
                 let wait = after.state.jobs.get(job).unwrap().group(group).unwrap().wait.as_ref();

@@ -61,6 +61,15 @@ impl ClusterCapacity {
         self.0.get_mut(&node).unwrap().take(group);
     }
 
+    /// Reverses [`Self::take`].
+    pub fn give_back(&mut self, node: NodeId, group: &Group) {
+        let capacity = self.0.get_mut(&node).unwrap();
+        capacity.cpu.1 -= group.resources().cpu_millis;
+        capacity.memory.1 -= group.resources().memory_bytes;
+        capacity.allocs -= 1;
+        capacity.static_ports.retain(|number| group.ports.values().all(|port| port.number != Some(*number)));
+    }
+
     /// Releases an allocation's resources and ports.
     pub fn release(&mut self, alloc: &Alloc) {
         let capacity = self.0.get_mut(&alloc.node).unwrap();

@@ -7,6 +7,7 @@
 
 mod capacity;
 mod depends;
+mod holds;
 mod preemption;
 mod rank;
 mod reconcile;
@@ -18,10 +19,11 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
-use proto::model::Desired;
+use proto::model::{Desired, Resources};
 use server_core::state::{Alloc, JobRecord, Role, State};
 
 use capacity::ClusterCapacity;
+use holds::Holds;
 use rank::Ranking;
 use reconcile::{GroupDiff, SlotRequest};
 pub use reservations::{Reservations, update_reservations};
@@ -100,8 +102,24 @@ pub fn decide(state: &State, jobs: &[JobKey], reservations: &Reservations) -> (S
         reservations: reservations.refreshed(state),
         summary: Summary { stops, ..Summary::default() },
     };
-    for (record, diff, group) in diffs {
-        planner.decide_group(record, &group, &diff);
+
+    let mut holds = Holds::new(state);
+    for groups in diffs.chunk_by(|one, next| one.0.key == next.0.key) {
+        let record = groups[0].0;
+        holds.begin_job(
+            record,
+            &mut [&mut planner.capacity, &mut planner.future_capacity],
+            &planner.reservations,
+        );
+        groups.iter().for_each(|(_, diff, group)| planner.decide_group(record, group, diff));
+
+        let placed = Vec::from_iter(&planner.summary.placements);
+        holds.hold(
+            record,
+            &placed,
+            &mut [&mut planner.capacity, &mut planner.future_capacity],
+            &planner.reservations,
+        );
     }
     (planner.summary, planner.reservations)
 }
@@ -110,7 +128,16 @@ pub fn decide(state: &State, jobs: &[JobKey], reservations: &Reservations) -> (S
 pub fn fitting_nodes(state: &State, record: &JobRecord, group: &str, version: JobVersion) -> Vec<NodeId> {
     let rules = Rules::of_version(record, group, version);
     let taken: Vec<NodeId> = present(state, record, group).map(|alloc| alloc.node).collect();
-    rules.fitting_nodes(state, &ClusterCapacity::of(state), &Reservations::default(), &taken)
+    let mut capacity = ClusterCapacity::of(state);
+    Holds::new(state).begin_job(record, &mut [&mut capacity], &Reservations::default());
+    rules.fitting_nodes(state, &capacity, &Reservations::default(), &taken)
+}
+
+/// Returns the resources on a node that the empty slots of other jobs keep from this job.
+pub fn held_against(state: &State, record: &JobRecord, node: NodeId) -> Vec<Resources> {
+    let mut holds = Holds::new(state);
+    holds.begin_job(record, &mut [&mut ClusterCapacity::of(state)], &Reservations::default());
+    holds.held.iter().filter(|(_, at, _)| *at == node).map(|(.., spec)| spec.resources()).collect()
 }
 
 /// Returns whether any slot of the group is tied to one node.

@@ -20,8 +20,8 @@ pub(super) struct ProposedCapacity<'s> {
     ports: BTreeMap<NodeId, Vec<Port>>,
     /// Later groups in the same decision see a reservation that a preemption adds.
     pub(super) reservations: Cow<'s, Reservations>,
-    /// The capacity that colocated jobs need for their empty slots.
-    held: BTreeMap<Arc<JobKey>, (RowIndex, NodeId, Request)>,
+    /// The capacity that jobs need for the empty slots that can use only one node.
+    held: BTreeMap<Arc<JobKey>, Vec<(RowIndex, NodeId, Request)>>,
 }
 
 impl<'s> ProposedCapacity<'s> {
@@ -39,13 +39,14 @@ impl<'s> ProposedCapacity<'s> {
     /// Subtracts a request that fits, until [`Self::release`] is called for its job.
     pub(super) fn hold(&mut self, row_index: RowIndex, node: NodeId, request: Request) {
         self.take(row_index, node, &request, None);
-        self.held.insert(request.job.clone(), (row_index, node, request));
+        self.held.entry(request.job.clone()).or_default().push((row_index, node, request));
     }
 
     pub(super) fn release(&mut self, job: &JobKey) {
-        let Some((row_index, node, request)) = self.held.remove(job) else { return };
-        self.table.give_back(row_index, request.need);
-        self.ports.entry(node).or_default().retain(|port| !request.static_ports.contains(port));
+        for (row_index, node, request) in self.held.remove(job).unwrap_or_default() {
+            self.table.give_back(row_index, request.need);
+            self.ports.entry(node).or_default().retain(|port| !request.static_ports.contains(port));
+        }
     }
 
     /// Returns whether a port is in use on the node or was assigned by this decision.

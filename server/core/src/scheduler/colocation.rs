@@ -121,14 +121,6 @@ pub(super) fn whole_job(
     Some(whole)
 }
 
-/// Returns the colocated jobs that have a node, lowest priority first.
-pub(super) fn placed_jobs(state: &State) -> Vec<(&JobRecord, NodeId)> {
-    let records = state.job_indexes.colocated.iter().filter_map(|key| state.jobs.get(key));
-    let mut jobs: Vec<_> = records.filter_map(|record| Some((record.as_ref(), record.node?))).collect();
-    jobs.sort_by_key(|(record, _)| record.current().job.priority);
-    jobs
-}
-
 /// Holds the capacity for the job's empty slots on `node`, so that no other job takes it while they wait for a
 /// dependency. `placed` are the job's placements in this decision.
 pub(super) fn hold_capacity(

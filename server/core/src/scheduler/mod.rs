@@ -1,6 +1,7 @@
 //! The scheduler: turns changed jobs into one plan of placements and stops. A second run on the resulting
 //! state plans nothing.
 
+mod bound_slots;
 mod capacity;
 mod colocation;
 mod crash_loop;
@@ -104,11 +105,14 @@ pub fn schedule_scored(
     reservations.refresh(state);
     let mut capacity = ProposedCapacity::with_reservations(state, reservations);
     let needs_capacity = jobs.iter().flat_map(|(_, diffs)| diffs).any(GroupDiff::needs_capacity);
-    let mut holders = if needs_capacity { colocation::placed_jobs(state) } else { Vec::new() };
+    let mut holders = if needs_capacity { capacity_holders(state) } else { Vec::new() };
     for (record, mut diffs) in jobs {
         let priority = record.current().job.priority;
-        while let Some((holder, node)) = holders.pop_if(|(it, _)| it.current().job.priority >= priority) {
-            colocation::hold_capacity(state, holder, (node, &[]), &mut capacity, cache);
+        while let Some(holder) = holders.pop_if(|it| it.current().job.priority >= priority) {
+            match holder.node {
+                Some(node) => colocation::hold_capacity(state, holder, (node, &[]), &mut capacity, cache),
+                None => bound_slots::hold_capacity(state, holder, &[], &mut capacity, cache),
+            }
         }
         capacity.release(&record.key);
         let first = decision.placements.len();
@@ -127,7 +131,15 @@ pub fn schedule_scored(
             decision.blocked.insert(record.key.as_ref().clone());
         }
         match search {
-            Search::Found(None) | Search::Stays(None) => {}
+            Search::Found(None) | Search::Stays(None) => {
+                bound_slots::hold_capacity(
+                    state,
+                    record,
+                    &decision.placements[first..],
+                    &mut capacity,
+                    cache,
+                );
+            }
             Search::Found(Some(node)) | Search::Stays(Some(node)) => {
                 let placed = &decision.placements[first..];
                 colocation::hold_capacity(state, record, (node, placed), &mut capacity, cache);
@@ -145,6 +157,16 @@ pub fn schedule_scored(
     memory.reservations = capacity.reservations.into_owned();
     decision.has_reservations = memory.has_reservations();
     decision
+}
+
+/// Returns the colocated jobs that have a node, and the jobs with an empty slot that has data, lowest priority first.
+fn capacity_holders(state: &State) -> Vec<&JobRecord> {
+    let holds = |record: &&JobRecord| {
+        record.node.is_some() || bound_slots::empty_slots(state, record).next().is_some()
+    };
+    let mut holders: Vec<&JobRecord> = state.jobs.values().map(AsRef::as_ref).filter(holds).collect();
+    holders.sort_by_key(|record| record.current().job.priority);
+    holders
 }
 
 /// Adds the stops, and withdraws the replacements of their allocations, which `State::apply` would reject.

@@ -613,3 +613,28 @@ fn released_slots_return_to_their_own_data_with_their_nodes() {
     assert_eq!(bindings(&world), before);
     assert_eq!(world.live("db").into_iter().filter(|id| world.alloc(*id).is_active()).count(), 3);
 }
+
+#[test]
+fn failed_slot_keeps_its_capacity_until_its_job_is_stopped() {
+    use proto::model::{AllocState, AllocStatus};
+
+    let fail = |world: &mut World| {
+        let (id, node) = (world.live("db")[0], db_node(world).expect("it runs"));
+        world.report_on(node, AllocStatus::new(id, 1 << 20, AllocState::Failed, Vec::new()));
+        world.settle();
+    };
+    // Three nodes have room for 120 allocations.
+    let mut world = running(db(1));
+    world.put(job("web", 120));
+    world.settle_healthy();
+
+    fail(&mut world);
+    assert_eq!((world.live("web").len(), db_node(&world)), (119, None));
+    world.advance(600_000);
+    world.settle_healthy();
+
+    fail(&mut world);
+    world.apply(Kind::StopJob { key: key(), purge: false });
+    world.settle();
+    assert_eq!(world.live("web").len(), 120);
+}

@@ -73,6 +73,11 @@ impl JobRecord {
         self.colocated_data().map(|(_, node)| node).collect()
     }
 
+    /// Returns the nodes on which the scheduler may hold capacity for the job's empty slots.
+    pub fn holding_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.volumes.iter().map(|(.., node)| node).chain(self.node)
+    }
+
     /// Returns whether a move is like a first start. During a deployment it only refills the slots, because
     /// dependencies and steps refer to the new version, while the slots may receive the old one.
     #[must_use]

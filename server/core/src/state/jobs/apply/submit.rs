@@ -219,7 +219,7 @@ impl State {
         self.sync_cursor(&key, Some(&previous.job));
         // The new version may allow more runs at once.
         self.admit_runs(&key, changes);
-        changes.freed_nodes.extend(before.node);
+        changes.freed_nodes.extend(before.holding_nodes());
         self.free_ingress_ports(&previous.job, changes);
         let kind = if was_stopped { EventKind::JobSubmitted } else { EventKind::JobUpdated };
         let event = EventDraft::info(kind, Subject::job(&key), format!("job `{key}` was {text}"));
@@ -296,7 +296,7 @@ impl State {
         if let Some(record) = self.jobs.get_mut(key) {
             (record.stopped, record.purge, record.modified) = (true, purge, self.revision);
             record.failed_version = None;
-            changes.freed_nodes.extend(record.node);
+            changes.freed_nodes.extend(record.holding_nodes());
             record.groups.values_mut().for_each(|group| group.wait = None);
         }
         if was_running {

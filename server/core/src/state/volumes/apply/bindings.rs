@@ -221,6 +221,7 @@ impl State {
             self.require_node(node)?;
         }
         fail_on(self.reject_if_incomplete(record, to))?;
+        changes.freed_nodes.extend(record.holding_nodes());
 
         let is_selected = |(name, slot, _): &(&str, u32, NodeId)| {
             group.is_none_or(|group| group == *name) && index.is_none_or(|index| index == *slot)
