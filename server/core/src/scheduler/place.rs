@@ -43,7 +43,7 @@ impl<'s> Placer<'_, 's> {
             true => slots.into_iter().filter(|slot| !self.place_on_fixed_node(slot)).collect(),
             false => self.place_around_data(slots, scores),
         };
-        unplaced.retain(|slot| !self.place_over_occupant(slot));
+        unplaced.retain(|slot| !self.place_over_occupant(slot) && !self.place_near_drained_occupant(slot));
         if !unplaced.is_empty() {
             let (request, capacity) = (&self.request, &*self.capacity);
             let nodes: BTreeSet<NodeId> = unplaced.iter().filter_map(|slot| slot.only).collect();
@@ -142,6 +142,20 @@ impl<'s> Placer<'_, 's> {
         let slot = SlotRequest { replaces: Some(replace), prefer: Some(old.node), ..*slot };
         self.record(&slot, &taken, 1, Vec::new());
         true
+    }
+
+    /// Lets the replacement of a drained allocation share its `distinct` value, such as its rack. Returns whether it fits.
+    fn place_near_drained_occupant(&mut self, slot: &SlotRequest) -> bool {
+        let old = slot.replaces.and_then(|replace| self.state.allocs.get(replace.old));
+        let Some(old) = old.filter(|old| !old.lost && self.state.nodes.is_draining(old.node)) else {
+            return false;
+        };
+        let Some(count) = self.request.constraints.distinct_count(self.state, old.node) else { return false };
+
+        *count = count.saturating_sub(1);
+        let unplaced = self.place_around_data(vec![*slot], 0);
+        self.request.constraints.record_placement(self.state, old.node);
+        unplaced.is_empty()
     }
 
     fn record(&mut self, slot: &SlotRequest, taken: &Selection, feasible: usize, scores: Vec<NodeScore>) {

@@ -1,6 +1,6 @@
 //! A group's constraints and affinities, evaluated once per node class.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jobspec::expr::{Expr, NodeAttributes, Path};
@@ -26,8 +26,8 @@ pub(crate) struct Constraints {
     has_node_per_slot: bool,
     constraints: Vec<Rule>,
     affinities: Vec<(Rule, i64)>,
-    /// The attribute that must differ between allocations, and the values already in use.
-    distinct: Option<(Path, BTreeSet<String>)>,
+    /// The attribute that must differ between allocations, and the number of allocations with each value.
+    distinct: Option<(Path, BTreeMap<String, usize>)>,
 }
 
 /// An expression with its cached result per node class.
@@ -94,7 +94,7 @@ impl Constraints {
             affinities: affinities
                 .map(|it| (Rule::new(&it.when, state, cache), i64::from(it.weight)))
                 .collect(),
-            distinct: distinct.map(|path| (path, BTreeSet::new())),
+            distinct: distinct.map(|path| (path, BTreeMap::new())),
         };
         if rules.distinct.is_some() {
             others.for_each(|alloc| rules.record_placement(state, alloc.node));
@@ -199,7 +199,9 @@ impl Constraints {
         let (path, taken) = self.distinct.as_ref()?;
         match attribute_value(state, path, class, node) {
             None => Some(ConstraintViolation::NoValue),
-            Some(value) => taken.contains(&value).then_some(ConstraintViolation::SameValue),
+            Some(value) => {
+                taken.get(&value).is_some_and(|count| *count > 0).then_some(ConstraintViolation::SameValue)
+            }
         }
     }
 
@@ -228,8 +230,16 @@ impl Constraints {
         if self.has_node_per_slot {
             self.foreign_data.insert(node);
         }
-        let Some((path, taken)) = &mut self.distinct else { return };
-        taken.extend(state.nodes.class_of(node).and_then(|class| attribute_value(state, path, class, node)));
+        if let Some(count) = self.distinct_count(state, node) {
+            *count += 1;
+        }
+    }
+
+    /// Returns the number of allocations with the node's value of the `distinct` attribute.
+    pub(crate) fn distinct_count(&mut self, state: &State, node: NodeId) -> Option<&mut usize> {
+        let (path, taken) = self.distinct.as_mut()?;
+        let value = attribute_value(state, path, state.nodes.class_of(node)?, node)?;
+        Some(taken.entry(value).or_default())
     }
 }
 

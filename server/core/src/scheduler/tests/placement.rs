@@ -217,3 +217,18 @@ fn spread_prefers_nodes_that_have_the_attribute() {
     let job = with_placement(2, Placement { spread, ..Placement::default() });
     assert_eq!(place_job(racks(&["", "r1", "r2", "r3", "r4"]), job).0, [(1, 1), (2, 1)].into());
 }
+
+#[test]
+fn drained_allocation_moves_within_its_distinct_value() {
+    let mut world = racks(&["a", "b", "b", "a"]);
+    world.put(with_placement(2, Placement { distinct: Some("meta.rack".into()), ..Placement::default() }));
+    world.settle_healthy();
+    assert_eq!(allocs_per_node(&world), [(0, 1), (1, 1)].into());
+
+    world.drain(0, None);
+    for _ in 0..10 {
+        world.advance(5000);
+        world.settle_healthy();
+    }
+    assert_eq!(allocs_per_node(&world), [(1, 1), (3, 1)].into());
+}
