@@ -116,7 +116,10 @@ impl Spec {
         if self.hold {
             (self.hold, self.fence) = (newer.hold, newer.fence);
         }
-        if self.group.can_update_in_place(&newer.group) {
+
+        // Only the servers evaluate placement rules.
+        let group = Group { placement: newer.group.placement.clone(), ..self.group.clone() };
+        if group.can_update_in_place(&newer.group) {
             self.version = newer.version;
             self.group = newer.group.clone();
             self.dependencies.clone_from(&newer.dependencies);

@@ -232,3 +232,23 @@ fn drained_allocation_moves_within_its_distinct_value() {
     }
     assert_eq!(allocs_per_node(&world), [(1, 1), (3, 1)].into());
 }
+
+#[test]
+fn new_constraints_replace_only_a_group_that_violates_them() {
+    let deploy = |world: &mut World, count: u32, constraint: &str| {
+        world.put(constrained(count, constraint));
+        for _ in 0..10 {
+            world.advance(11_000);
+            world.settle_healthy();
+        }
+        world.live("web")
+    };
+    let mut world = racks(&["a", "b"]);
+    let first = deploy(&mut world, 1, r#"meta.rack == "a""#);
+    assert_eq!(deploy(&mut world, 1, r#"meta.rack != "c""#), first);
+
+    deploy(&mut world, 2, r#"meta.rack != "c""#);
+    assert_eq!(allocs_per_node(&world), [(0, 1), (1, 1)].into());
+    deploy(&mut world, 2, r#"meta.rack == "a""#);
+    assert_eq!(allocs_per_node(&world), [(0, 2)].into());
+}

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jobspec::expr::{Expr, NodeAttributes};
 use proto::ids::JobVersion;
-use proto::model::{Desired, Group, Job};
+use proto::model::{Desired, Group, Job, NodeIdentity, Placement};
 
 use crate::state::deployment::steps_of;
 use crate::state::{Alloc, JobRecord, State, VersionRecord};
@@ -18,7 +19,7 @@ impl State {
         let (previous, next) = (record.current(), record.current().version.next());
         let spec_version = |name: &String| {
             let reused = || self.reusable(record, job, name);
-            (name.clone(), compatible(previous, job, name).or_else(reused).unwrap_or(next))
+            (name.clone(), self.compatible(record, previous, job, name).or_else(reused).unwrap_or(next))
         };
         let mut versions: BTreeMap<String, JobVersion> = job.groups.keys().map(spec_version).collect();
         let is_replaced = |name: &&String| versions.get(*name) != previous.spec_version.get(*name);
@@ -44,20 +45,50 @@ impl State {
             record.group(name).is_some_and(|group| group.node_slots.slot_of(alloc.node) == Some(alloc.index))
         };
         let candidate = |(version, count): (JobVersion, usize)| {
-            let spec_version = compatible(record.version(version)?, job, name)?;
+            let spec_version = self.compatible(record, record.version(version)?, job, name)?;
             let mut same = live.iter().copied().filter(|alloc| alloc.spec_version == spec_version);
             (!is_system || same.all(|alloc| has_slot(&alloc))).then_some((count, spec_version))
         };
         running.into_iter().filter_map(candidate).max().map(|(_, spec_version)| spec_version)
     }
+
+    /// Returns the group's spec version in `older`, if its allocations can be updated to `job` in place.
+    fn compatible(
+        &self,
+        record: &JobRecord,
+        older: &VersionRecord,
+        job: &Job,
+        name: &str,
+    ) -> Option<JobVersion> {
+        let (mut old, new) = (older.job.groups.get(name)?.as_ref().clone(), job.groups.get(name)?);
+        let allocs =
+            self.live_allocs(record).filter(|alloc| *alloc.group == *name && older.has_spec_of(alloc));
+
+        // As in Nomad, new constraints replace no service that already meets them.
+        let is_settled = older.version == record.current().version && older.deployment.is_successful();
+        if is_settled && !new.kind.is_batch() && allocs.clone().any(Alloc::is_active) {
+            old.placement.constraints.clone_from(&new.placement.constraints);
+            old.placement.node.clone_from(&new.placement.node);
+        }
+        let may_stay = |alloc: &Alloc| {
+            record.spec_of(alloc).is_none_or(|spec| spec.placement == new.placement)
+                || self.nodes.get(&alloc.node).is_some_and(|node| allows(&new.placement, &node.identity))
+        };
+
+        let is_risky = adds_probe(&old, new) || moves_service(job, name, &old, new);
+        let is_in_place = older.job.meta == job.meta && old.can_update_in_place(new) && !is_risky;
+        older.spec_version.get(name).copied().filter(|_| is_in_place && allocs.clone().all(may_stay))
+    }
 }
 
-/// Returns the group's spec version in `older`, if its allocations can be updated to `job` in place.
-fn compatible(older: &VersionRecord, job: &Job, name: &str) -> Option<JobVersion> {
-    let (old, new) = (older.job.groups.get(name)?, job.groups.get(name)?);
-    let is_risky = adds_probe(old, new) || moves_service(job, name, old, new);
-    let is_in_place = older.job.meta == job.meta && old.can_update_in_place(new) && !is_risky;
-    older.spec_version.get(name).copied().filter(|_| is_in_place)
+/// Returns whether a node meets `node` and `constraints`.
+fn allows(placement: &Placement, node: &NodeIdentity) -> bool {
+    let attributes = NodeAttributes::new(node);
+    placement.node.as_ref().is_none_or(|pin| *pin == node.name || pin.parse() == Ok(node.id))
+        && placement
+            .constraints
+            .iter()
+            .all(|text| Expr::parse(text).is_ok_and(|expr| expr.matches(&attributes)))
 }
 
 /// Returns whether `new` replaces a registration of `old` with a different one. A registry may refuse that one,
