@@ -1,5 +1,5 @@
 //! The recipes of `minijob init`, with real engines under faults.
 
 pub mod bucket;
-mod postgres;
+pub mod postgres;
 mod redis;

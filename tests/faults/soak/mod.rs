@@ -10,6 +10,7 @@ mod notifications;
 mod report;
 mod requests;
 mod resources;
+mod stack;
 mod workload;
 
 use std::time::Duration;
@@ -24,11 +25,10 @@ use resources::Samples;
 #[test]
 #[ignore = "one hour: tests/run --long soak"]
 fn cluster_stays_up() {
-    let minutes: f64 = std::env::var("MJ_SOAK_MINUTES").map_or(60.0, |it| it.parse().expect("a number"));
     let mut cluster = workload::start();
     let (mut disruptions, mut samples) = (Disruptions::default(), Samples::default());
     let ledger = Ledger::start(cluster.user());
-    let end = now() + minutes * 60.0;
+    let end = now() + duration_seconds();
     while now() < end {
         for step in 0..STEPS_PER_ROUND {
             let next = now() + STEP_SECONDS;
@@ -62,6 +62,10 @@ fn evaluate(cluster: &Cluster, disruptions: &Disruptions, samples: &Samples) -> 
     requests::check(cluster, &disruptions.outages, &mut report);
     notifications::check(cluster, &disruptions.outages, &mut report);
     report
+}
+
+fn duration_seconds() -> f64 {
+    60.0 * std::env::var("MJ_SOAK_MINUTES").map_or(60.0, |it| it.parse().expect("a number"))
 }
 
 /// Returns the seconds since boot. The tasks and the alert channel read the same clock.

@@ -40,6 +40,11 @@ impl Report {
 
 /// Writes a file next to the report.
 pub(super) fn write_file(name: &str, text: &str) {
-    std::fs::create_dir_all(DIR).expect("a directory");
-    std::fs::write(Path::new(DIR).join(name), text).expect("writable");
+    // The harness names the thread after its test.
+    let thread = std::thread::current();
+    let dir =
+        Path::new(DIR).join(thread.name().and_then(|test| test.rsplit("::").next()).unwrap_or_default());
+
+    std::fs::create_dir_all(&dir).expect("a directory");
+    std::fs::write(dir.join(name), text).expect("writable");
 }

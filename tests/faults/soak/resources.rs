@@ -55,7 +55,7 @@ impl Samples {
         let mut sample = BTreeMap::new();
         for (number, host) in cluster.hosts.iter().enumerate() {
             // Tasks move between the other hosts, so only their sum is steady.
-            let hosts = if number == 0 { "n0" } else { "n1-n4" };
+            let hosts = if number == 0 { "n0" } else { "the other hosts" };
             let daemons = daemons(host);
             for (resource, user, value) in measure(host, &daemons) {
                 *sample.entry((resource, hosts, user)).or_default() += value;

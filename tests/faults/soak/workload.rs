@@ -22,8 +22,9 @@ pub(super) const SCHEDULE_SECONDS: f64 = 10.0;
 const COPIES: usize = 2;
 
 /// By default, these records accumulate for a day or more. They must reach their limits during the warm-up.
-const RETENTION: [&str; 3] = ["alloc_gc_threshold=2m", "events_per_subject=20", "job_history_limit=2"];
-const LOG_RETENTION: &str = "logs: {retain: 2m}";
+pub(super) const RETENTION: [&str; 3] =
+    ["alloc_gc_threshold=2m", "events_per_subject=20", "job_history_limit=2"];
+pub(super) const LOG_RETENTION: &str = "logs: {retain: 2m}";
 
 /// Starts the cluster, its jobs and the load.
 pub(super) fn start() -> Cluster {

@@ -5,5 +5,5 @@ mod benchmark;
 mod failover;
 mod guide;
 mod inject;
-mod stack;
+pub mod stack;
 mod writers;
