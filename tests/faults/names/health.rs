@@ -4,7 +4,10 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use faults::cluster::{Cluster, LONG_TIMEOUT};
+use faults::services::TUNNEL_PORT;
 use faults::services::jobs::{self, OFF_N0, SMALL};
+use nix::sys::signal::Signal;
+use support::process::signal;
 use support::wait::until;
 
 use super::{assert_no_failure, deploy_with_caller, sample};
@@ -68,6 +71,34 @@ fn dead_node_is_skipped_without_servers_and_its_connections_are_reset() {
     load.wait_answer("the other copy", cluster.now() + 1_000_000, |_| true);
     assert_no_failure(load.finish().iter().filter(|attempt| attempt.start > died_at));
     assert_eq!(other.echo(), Ok(()));
+}
+
+/// In a small cluster, all nodes are neighbors, and so have links before any task needs one.
+#[test]
+fn first_connection_without_servers_finds_the_last_copy_among_distant_nodes() {
+    const HOSTS: usize = 8;
+    let mut cluster = Cluster::start_for_names(HOSTS);
+    let mut all = vec![jobs::server("web", &format!("type: system\n{OFF_N0}"))];
+    all.extend((1..HOSTS).map(|host| jobs::server(&format!("only{host}"), &format!("node: n{host}"))));
+    let caller = deploy_with_caller(&cluster, &all);
+
+    let links = cluster.hosts[0].netns.sh(&format!("ss -Hnt state established dport {TUNNEL_PORT}"));
+    let is_distant = |host: &usize| !links.contains(&format!("{}:", cluster.hosts[*host].address()));
+    let distant: Vec<usize> = (1..HOSTS).filter(is_distant).collect();
+    let [last, doomed, frozen, ..] = distant[..] else { panic!("too many links: {links}") };
+
+    cluster.kill_server(0);
+    cluster.hosts[frozen].freeze_agent(true);
+    cluster.hosts[frozen].network_pids().into_iter().for_each(|pid| signal(pid, Signal::SIGSTOP));
+    for host in (1..HOSTS).filter(|host| ![last, doomed, frozen].contains(host)) {
+        cluster.kill_host(host);
+    }
+    assert_eq!(sample(&caller, "web:80", |_| true), Ok(()));
+
+    cluster.kill_host(doomed);
+    assert_eq!(sample(&caller, "web:80", |peer| peer.node == format!("n{last}")), Ok(()));
+    caller.get(&format!("only{last}:80")).expect("another group on that node is reachable");
+    cluster.kill_host(frozen);
 }
 
 #[test]
