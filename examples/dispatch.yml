@@ -1,7 +1,7 @@
 # A job that runs on request, with parameters. See docs/guides/scheduled-jobs.md.
 #
 #   minijob run examples/dispatch.yml
-#   minijob dispatch greet name=Ada --wait
+#   minijob trigger greet name=Ada --wait
 #   minijob logs greet
 name: greet
 parameters:

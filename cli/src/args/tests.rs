@@ -74,8 +74,7 @@ deployment pause j              | JOB
 deployment resume j             | JOB FOLLOW
 deployment fail j               | JOB
 runs j                          | JOB --stale --limit
-trigger j                       | JOB --wait
-dispatch j                      | JOB --wait --idempotency-key
+trigger j                       | JOB --wait --idempotency-key
 export j                        | JOB --stale --version
 events                          | JOB --stale --follow --severity --kind --since --limit
 audit                           | READ --follow --actor --since --after --limit

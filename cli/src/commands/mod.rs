@@ -131,7 +131,7 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Jobs", &["start", "history", "deployment", "service", "ingress", "registry", "namespace"]),
-    ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
+    ("Scheduled jobs", &["runs", "trigger"]),
     ("Job files", &["init", "validate", "convert", "export", "schema"]),
     ("Debugging", &["top", "events", "audit", "alloc", "port-forward", "signal", "uptime"]),
     (
@@ -212,10 +212,10 @@ pub enum Command {
     Deployment(deployment::Args),
     /// List the runs of a scheduled or parameterized job
     Runs(runs::Args),
-    /// Run a scheduled job now
-    Trigger(runs::start::TriggerArgs),
-    /// Run a job with parameters
-    Dispatch(runs::start::DispatchArgs),
+    /// Run a scheduled or parameterized job now
+    // The alias is Nomad's name for this command.
+    #[command(alias = "dispatch")]
+    Trigger(runs::start::Args),
     /// Print a job as a job file
     Export(export::Args),
     /// Show job, node and cluster events
@@ -328,7 +328,6 @@ fn run_command(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Deployment(args) => deployment::main(&args, &in_context()?),
         Command::Runs(args) => runs::main(&args, &in_context()?),
         Command::Trigger(args) => runs::start::trigger(&args, &in_context()?),
-        Command::Dispatch(args) => runs::start::dispatch(&args, &in_context()?),
         Command::Export(args) => export::main(&args, &in_context()?),
         Command::Events(args) => events::main(&args, &in_context()?),
         Command::Audit(args) => audit::main(&args, &in_context()?),

@@ -24,7 +24,7 @@ Examples:
   minijob top --node n2 --since 03:00 --until 03:20
 
 The figures are those of one copy, and 1000m is one core. Memory does not
-include the page cache. Agents take a sample every 10 seconds, and keep 30 days.";
+include the page cache. Agents take a sample every 10 seconds, and keep 31 days.";
 
 const REFRESH: Duration = Duration::from_secs(5);
 /// The history from which the table of the current usage takes its recommendations.

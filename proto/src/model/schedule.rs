@@ -55,7 +55,7 @@ named_enum! {
     }
 }
 
-/// A value that `minijob dispatch` passes to a run.
+/// A value that `minijob trigger` passes to a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parameter {
     /// The parameter is required if it has no default.

@@ -1,4 +1,4 @@
-//! The documents of `minijob runs`, `trigger` and `dispatch`.
+//! The documents of `minijob runs` and `trigger`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

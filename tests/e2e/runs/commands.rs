@@ -38,11 +38,11 @@ fn dispatch_passes_parameters_and_reports_the_result() {
     cluster.submit(&file);
     for (line, code, expected) in [
         ("runs report", 0, "has not run yet"),
-        ("dispatch report", 2, "text"),
-        ("dispatch report text=a text=b", 2, "given twice"),
-        ("dispatch report text=a=${job.name} --idempotency-key k --wait", 0, "run 1 succeeded"),
-        ("dispatch report text=a=${job.name} --idempotency-key k --wait", 0, "run 1 already has"),
-        ("dispatch report text=b code=7 --wait", 1, "| run 2: b"),
+        ("trigger report", 2, "text"),
+        ("trigger report text=a text=b", 2, "given twice"),
+        ("trigger report text=a=${job.name} --idempotency-key k --wait", 0, "run 1 succeeded"),
+        ("trigger report text=a=${job.name} --idempotency-key k --wait", 0, "run 1 already has"),
+        ("trigger report text=b code=7 --wait", 1, "| run 2: b"),
         ("runs report 2", 0, "code=\"7\" text=\"b\""),
         ("runs report", 0, "code=\"7\" text=\"b\""),
         ("runs report 3", 3, "has no run 3"),

@@ -186,7 +186,7 @@ fn show_preempted(out: &mut Out, plan: &Plan, subject: &str) -> Result<(), Failu
 /// Prints when a job would run.
 pub(super) fn show_schedule(out: &mut Out, name: &str, runs: &RunsPreview) -> Result<(), Failure> {
     let Some(schedule) = &runs.schedule else {
-        return out.line(&format!("{name}: runs only on request, with `minijob dispatch {name}`"));
+        return out.line(&format!("{name}: runs only on request, with `minijob trigger {name}`"));
     };
     out.line(&format!("{name}: runs {schedule}"))?;
     out.line(&format!("{name}: next times: {}", runs.next.join(", ")))

@@ -119,7 +119,7 @@ pub(super) fn schedule_line(job: &JobKey, runs: &RunsSummary) -> String {
     let next = runs.next_at.map(|at| format!("; next run {} ({})", until(now(), at), local_time(at)));
     match &runs.schedule {
         Some(schedule) => format!("{job}: scheduled {schedule}{}", next.unwrap_or_default()),
-        None => format!("{job}: ready; start a run with `minijob dispatch {job} [KEY=VALUE]...`"),
+        None => format!("{job}: ready; start a run with `minijob trigger {job} [KEY=VALUE]...`"),
     }
 }
 

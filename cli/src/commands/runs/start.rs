@@ -1,4 +1,4 @@
-//! `minijob trigger` and `minijob dispatch`: start a run and optionally wait for its result.
+//! `minijob trigger`: starts a run and optionally waits for its result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,35 +19,21 @@ use crate::output::{Progress, Tone};
 /// Minimum time between two reads of a run, because any change in the cluster wakes a blocking read.
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
 
-const TRIGGER_EXAMPLES: &str = "\
+const EXAMPLES: &str = "\
 Examples:
   minijob trigger backup         Start a run now
   minijob trigger backup --wait  Also wait, and exit with code 1 unless it succeeds
+  minijob trigger report customer=42 --idempotency-key invoice-981
 
-The schedule does not change. The job's `overlap` setting applies to the run.";
-
-const DISPATCH_EXAMPLES: &str = "\
-Examples:
-  minijob dispatch report customer=42 format=pdf --wait
-  minijob dispatch report customer=42 --idempotency-key invoice-981
+The schedule does not change. The job's `overlap` setting applies to the run.
 
 The task gets each value as MINIJOB_PARAM_<KEY>. Everybody who can read the job
 can read the values, so do not pass secrets.";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = TRIGGER_EXAMPLES)]
-pub struct TriggerArgs {
+#[command(after_help = EXAMPLES)]
+pub struct Args {
     /// Job with a schedule or parameters
-    pub job: String,
-    /// Wait until the run ends, and fail unless it succeeds
-    #[arg(long)]
-    pub wait: bool,
-}
-
-#[derive(Debug, clap::Args)]
-#[command(after_help = DISPATCH_EXAMPLES)]
-pub struct DispatchArgs {
-    /// Job with parameters
     pub job: String,
     /// Values of the job's parameters
     #[arg(value_name = "KEY=VALUE")]
@@ -60,12 +46,7 @@ pub struct DispatchArgs {
     pub idempotency_key: Option<String>,
 }
 
-pub fn trigger(args: &TriggerArgs, global: &Global) -> Result<Exit, Failure> {
-    let (job, wait) = (args.job.clone(), args.wait);
-    dispatch(&DispatchArgs { job, parameters: Vec::new(), wait, idempotency_key: None }, global)
-}
-
-pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
+pub fn trigger(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let key = global.key(&args.job);
     let JobKey { namespace, name } = key.clone();
     let parameters = parse_parameters(&args.parameters)?;

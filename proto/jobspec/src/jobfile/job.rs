@@ -43,7 +43,7 @@ keys!(JOB_KEYS: Level::Job => Job {
     schedule: runs::schedule(),
         "Run the job periodically: a cron expression, `{cron: ...}` or `{every: ...}`";
     parameters: runs::parameters(),
-        "Values that `minijob dispatch` passes to a run, available to tasks as `MINIJOB_PARAM_<NAME>`";
+        "Values that `minijob trigger` passes to a run, available to tasks as `MINIJOB_PARAM_<NAME>`";
     max_concurrent_runs: integer(CONCURRENT_RUNS).optional(),
         "Maximum number of runs at the same time (default: 10)";
 });

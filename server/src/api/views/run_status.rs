@@ -58,7 +58,7 @@ pub(super) fn next(state: &State, record: &JobRecord) -> Vec<ExplanationLine> {
     });
     let text = match record.current().job.schedule {
         Some(_) => format!("the next scheduled run; `minijob trigger {key}` starts a run now"),
-        None => format!("the job runs on request: `minijob dispatch {key}`"),
+        None => format!("the job runs on request: `minijob trigger {key}`"),
     };
     retries.chain(losses).chain([ExplanationLine::new(next_run_at(record), text)]).collect()
 }

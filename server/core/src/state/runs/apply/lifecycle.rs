@@ -20,7 +20,7 @@ const IDEMPOTENCY_KEY_BYTES: usize = 256;
 const CATCH_UP_TIME: Duration = Duration::from_secs(300);
 
 impl State {
-    /// Creates a run for `trigger` or `dispatch`, unless a kept run has the same idempotency key.
+    /// Creates a run for `trigger`, unless a kept run has the same idempotency key.
     pub(in crate::state) fn start_run(
         &mut self,
         key: &JobKey,
@@ -361,7 +361,7 @@ fn with_defaults(
     let missing = declared.iter().filter(|(name, it)| it.default.is_none() && !given.contains_key(*name));
     let missing: Vec<&str> = missing.map(|(name, _)| name.as_str()).collect();
     if !missing.is_empty() {
-        let hint = format!("run `minijob dispatch {key} {}=VALUE`", missing.join("=VALUE "));
+        let hint = format!("run `minijob trigger {key} {}=VALUE`", missing.join("=VALUE "));
         return Err(invalid(format!("job `{key}` needs a value for `{}`", missing.join("`, `"))).hint(hint));
     }
     for (name, parameter) in declared {
