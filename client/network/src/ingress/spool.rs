@@ -20,8 +20,10 @@ const MIB: u64 = 1 << 20;
 /// The most disk space of each direction in MiB. A job gets half of it, and a client an eighth.
 const CAPACITY: usize = 9 << 10;
 const CLIENT_SHARES: usize = 8;
-/// One body gets at most 1 GiB, as in nginx. That leaves its client space for pages.
+/// The large bodies of a client get at most 1 GiB, like one body in nginx. That leaves space for the pages of an office
+/// that shares one address.
 const BODY_SHARES: usize = 9;
+const LARGE_BODY_MIB: usize = 2;
 /// The capacity is at most this percentage of the free disk space, because the node's volumes may be on that disk too.
 const DISK_PERCENT: usize = 75;
 
@@ -138,9 +140,10 @@ impl Queue {
             by_job.try_acquire(&self.job, 1).map_err(io::Error::other)?,
         ];
 
-        if self.permits.len() >= by_client.capacity() / BODY_SHARES {
+        let is_large = self.permits.len() >= LARGE_BODY_MIB;
+        if is_large && by_client.held_by(&self.client) > by_client.capacity() / BODY_SHARES {
             return Err(io::Error::other(
-                "the disk of the agent's data directory is too full for a body of this size",
+                "the body exceeds its client's share of the disk of the agent's data directory",
             ));
         }
         Ok(permits)
@@ -212,8 +215,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let space = Spool::with_measure(dir.path(), |_| Ok(300)).unwrap().responses;
         let job = Owner::Job(proto::ids::JobKey::new("default", "shop"));
-        let mut queues =
-            [1, 1, 1, 2].map(|host| space.queue(&job, &Owner::Address([192, 0, 2, host].into())));
+        let mut queues = [1, 1, 2].map(|host| space.queue(&job, &Owner::Address([192, 0, 2, host].into())));
 
         let part = vec![0; MIB as usize];
         for queue in &mut queues {
@@ -222,7 +224,10 @@ mod tests {
             }
         }
 
-        assert!(queues[..3].iter().map(Queue::len).sum::<u64>() < 40 * MIB);
-        assert!(queues[3].len() > 20 * MIB, "the second client has its own share");
+        assert!(queues[..2].iter().map(Queue::len).sum::<u64>() < 40 * MIB);
+        assert!(queues[2].len() > 20 * MIB, "the second client has its own share");
+
+        queues[2] = space.queue(&job, &Owner::Address([192, 0, 2, 1].into()));
+        queues[2].push(&part).await.expect("a page fits beside the downloads");
     }
 }
