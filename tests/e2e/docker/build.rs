@@ -200,6 +200,9 @@ fn image_of_one_node_starts_on_the_others_and_outlives_that_node() {
     world.wait_healthy_on("n2");
     assert_eq!(world.page(), "second");
 
+    // This node's tag names an older build.
+    world.cluster.start_agent_with(1, &["--docker-socket", socket(&world.nodes[1])]);
+    world.cluster.wait_for_nodes(2);
     world.write("later.yml", &format!("name: later\nimage: {IMAGE}\nstop_timeout: 1s\n{SETTINGS}"));
     world.run("run app/later.yml", 0);
     assert_eq!(world.run("exec later -- cat /page", 0).stdout, "second");
@@ -236,6 +239,10 @@ fn lost_build_of_a_node_is_reported_and_a_purge_forgets_it() {
 
     assert!(world.run("restart web --pull", 0).stdout.contains("updating to"));
     assert_eq!(world.page(), "third");
+    until(TIMEOUT, "the warning has ended", || {
+        let report = world.cluster.run(&["doctor"]).stdout;
+        if report.contains("--pull") { Err(report) } else { Ok(()) }
+    });
 }
 
 /// The containerd store cannot save a pulled layer that it already had from a loaded image. It also keeps an image that

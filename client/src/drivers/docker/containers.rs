@@ -224,6 +224,7 @@ impl Shared {
             let _ = client.remove_network(&self.owner.network(alloc)).await;
             self.release_ephemeral_volumes(&client, alloc).await?;
             self.runs.forget(alloc).await;
+            self.conditions_of(alloc).clear(proto::images::LOST_IMAGE_CONDITION);
             self.sweep_retired_volumes(&client).await?;
         }
         Ok(())

@@ -434,7 +434,11 @@ impl Shared {
 
     /// Reports a one-time problem of the allocation as the condition `name`.
     fn report_as(&self, alloc: u64, name: &str, message: &str) {
-        self.executor.conditions().of(AllocId(alloc)).raise(name, Problem::one_time(message));
+        self.conditions_of(alloc).raise(name, Problem::one_time(message));
+    }
+
+    fn conditions_of(&self, alloc: u64) -> Conditions {
+        self.executor.conditions().of(AllocId(alloc))
     }
 
     /// Kills the processes of a stopped or removed container that Docker lost track of.

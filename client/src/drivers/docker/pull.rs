@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bollard::Docker;
 use bollard::query_parameters::ListContainersOptions;
+use client_core::problems::Problem;
 use proto::images::{ImageKey, LOST_IMAGE_CONDITION, docker_architecture};
 use proto::model::{Auth, ImageName, Pull};
 use proto::wire::v1::LocalTag;
@@ -110,8 +111,10 @@ impl Shared {
         (container, key): (&Container, &ImageKey),
         token: &CancellationToken,
     ) -> Result<()> {
+        let conditions = self.conditions_of(id.alloc);
         for name in key.local_id().into_iter().chain([copy_tag(key)]) {
             if self.has_image(client, &with_local_image(container.clone(), name)).await? {
+                conditions.clear(LOST_IMAGE_CONDITION);
                 return Ok(());
             }
         }
@@ -120,15 +123,18 @@ impl Shared {
         match self.load_copy(client, id, (container, key), token).await? {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Every token can read a node's conditions, so this one does not name the image.
-                let message = "no node has the build that this job was deployed with, so each node needs its own image \
-                               with that tag; `minijob restart JOB --pull` deploys the newest build and keeps copies of it";
-                self.report_as(id.alloc, LOST_IMAGE_CONDITION, message);
+                let message = "a job needs the node's own image, because no node that is up has the build that it was \
+                               deployed with; `minijob restart JOB --pull` deploys the newest build and keeps copies of it";
+                conditions.raise(LOST_IMAGE_CONDITION, Problem::new(message));
                 Ok(())
             }
             Err(error) => {
                 Err(DockerError::Image(ImageError::Transient(format!("cannot copy {}: {error}", key.name()))))
             }
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                conditions.clear(LOST_IMAGE_CONDITION);
+                Ok(())
+            }
         }
     }
 

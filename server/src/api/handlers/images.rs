@@ -174,16 +174,14 @@ async fn find_builds(call: Call<'_>, job: &Job, tags: &[Tag], lookups: &mut [Loo
 
     let own_nodes: Vec<String> = images::own_nodes(&state, job).map(|node| state.node_name(node)).collect();
     for (tag, lookup) in open {
-        let mut builds = Vec::from_iter(lookup.local.take_if(|local| local.may_be_built()));
+        // A copy has no tag in Docker, and it may be all that is left of the newest build.
+        let mut builds = images::deployed_builds(&state, &job.key, &tag.image);
+        builds.retain(|_| tag.is_new());
+        builds.extend(lookup.local.take_if(|local| local.may_be_built()));
         for (node, answer) in nodes.iter().zip(&answers) {
             if let Ok(Ok(agent_response::Kind::Digests(found))) = answer {
                 builds.extend(local_tag(&tag.image, found, &state.node_name(*node)));
             }
-        }
-
-        // A copy has no tag in Docker, and it may be all that is left.
-        if tag.is_new() && !builds.iter().any(LocalTag::may_be_built) {
-            builds = images::deployed_builds(&state, &job.key.namespace, &tag.image);
         }
         lookup.local = tag.newest_build(builds, &own_nodes).or(lookup.local.take());
     }

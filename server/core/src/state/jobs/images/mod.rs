@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use choice::{Choice, LocalTag, Lookup, Tag, tags};
 use jobspec::expr::{Expr, NodeAttributes};
-use proto::ids::NodeId;
+use proto::ids::{JobKey, NodeId};
 use proto::model::{Container, Group, Job, LocalImage, Pull};
 use serde::{Deserialize, Serialize};
 
@@ -83,10 +83,11 @@ pub fn carry_over(current: Option<&Job>, job: &mut Job) {
     pin(job, &kept);
 }
 
-/// Returns the builds of a tag that the jobs of a namespace run. The cluster keeps copies of them.
+/// Returns the builds of a tag that the other jobs of a job's namespace run. The cluster keeps copies of them.
 #[must_use]
-pub fn deployed_builds(state: &State, namespace: &str, image: &str) -> Vec<LocalTag> {
-    let records = state.jobs.values().filter(|record| record.key.namespace == namespace);
+pub fn deployed_builds(state: &State, job: &JobKey, image: &str) -> Vec<LocalTag> {
+    let records =
+        state.jobs.values().filter(|record| record.key.namespace == job.namespace && *record.key != *job);
     let users = records.flat_map(|record| containers(&record.current().job));
     let builds =
         users.filter(|it| it.image == image && it.digest.is_none()).filter_map(|it| it.local.clone());
