@@ -205,7 +205,7 @@ impl Shared {
         let is_defunct = inspected.state.as_ref().is_some_and(|state| state.dead == Some(true));
         let Some(earlier_start) = last_start(inspected).filter(|_| !is_defunct) else { return Ok(None) };
         if is_running(inspected) {
-            if previous.as_ref().is_none_or(|previous| self.exits.get(previous).is_some()) {
+            if self.has_attempt_ended(found).await? {
                 // An operator has started it again, for example with `docker restart`.
                 self.runs.begin(spec, docker_id, None).await?;
                 return Ok(Some(inspected.clone()));
@@ -239,6 +239,14 @@ impl Shared {
                 Err(error)
             }
         }
+    }
+
+    /// Returns whether the last attempt in a container has ended, even if the container runs again.
+    async fn has_attempt_ended(&self, found: &TaskContainer) -> Result<bool> {
+        let Some(id) = &found.attempt else { return Ok(true) };
+
+        // The attempt may have been collected since it was found. That ends the run before it removes the exit.
+        Ok(self.exits.get(id).is_some() || self.runs.of(id, &found.docker_id).await?.is_over)
     }
 
     /// Starts a container, and waits until its program runs.
