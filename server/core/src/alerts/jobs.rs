@@ -69,7 +69,10 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
     let job_alerts = spec.alerts.clone();
 
     let settled_at = counts.keys().filter_map(|name| job.settled_at(name)).max();
-    let not_before = settled_at.filter(|at| health.health != Health::Failing && *at > now);
+    let settled_at = settled_at.filter(|_| health.health != Health::Failing);
+    let faults = found.iter().filter(|problem| problem.health != Health::Pending);
+    let awaits_peers_until = faults.map(|problem| job.awaits_peers_until(problem)).min().flatten();
+    let not_before = settled_at.max(awaits_peers_until).filter(|at| *at > now);
     SubjectStatus::Firing(Box::new(Condition { alert, causes, job_alerts, is_final, not_before }))
 }
 
@@ -287,6 +290,22 @@ impl Evaluation<'_> {
         };
         let latest = self.state.active_allocs(self.record, group).filter_map(recovered_at).max();
         latest.map(|at| at.plus(SETTLING_TIME))
+    }
+
+    /// Returns when a check that has never passed would have failed, had its allocation started with the last one of its
+    /// group. A member of a quorum cannot pass while the others pull their image. The limit is `healthy_deadline`.
+    fn awaits_peers_until(&self, problem: &JobProblem) -> Option<Timestamp> {
+        let alloc = self.state.allocs.get(problem.alloc?)?;
+        let started_at = alloc.first_ran_at?;
+        let was_healthy = alloc.awaited_since > started_at;
+        if was_healthy || !problem.id.ends_with(health::HEALTH_CHECK) {
+            return None;
+        }
+
+        let deadline = alloc.awaited_since.plus(self.record.spec_of(alloc)?.update.healthy_deadline);
+        let peers = self.state.active_allocs(self.record, &alloc.group).filter(|peer| !peer.is_held());
+        let last_start = peers.map(|peer| peer.first_ran_at.unwrap_or(deadline)).max()?;
+        Some(problem.since?.min(self.now).plus(last_start.since(started_at)).min(deadline))
     }
 
     /// Returns whether the notification of a lost node names a group as down.

@@ -40,6 +40,9 @@ const HEALTH_MESSAGE_CHARS: usize = 200;
 /// The end of the ID of a problem whose cause is an unreachable Docker daemon.
 pub(crate) const DOCKER_DAEMON: &str = "Docker daemon";
 
+/// The end of the ID of a problem whose cause is a failing health check.
+pub(crate) const HEALTH_CHECK: &str = "health check";
+
 /// The end of the ID of a problem whose cause is repeated OOM kills in a task that keeps running.
 pub(crate) const KILLED_WORKERS: &str = "killed workers";
 
@@ -249,7 +252,7 @@ fn unhealthy(state: &State, record: &JobRecord, alloc: &Alloc) -> Vec<JobProblem
         let (name, node) = (alloc.name(), state.node_name(alloc.node));
         let text = format!("{name} on {node}{} is unhealthy: {}", task_label(alloc, task), check.message);
         let cause = JobProblem::new(Health::Failing, Some(check.since), text);
-        let cause = cause.of(alloc, Some(&task.name), "health check");
+        let cause = cause.of(alloc, Some(&task.name), HEALTH_CHECK);
 
         // A check that fails after the requests have failed is the same problem, and needs no second notification.
         match checks::failing_requests(state, record, alloc).filter(|_| alloc.fails_requests()) {

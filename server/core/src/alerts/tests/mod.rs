@@ -575,3 +575,35 @@ fn crash_before_a_stable_run_does_not_count_into_the_next_incident() {
         (0, Some(cluster.world.state.now))
     );
 }
+
+#[test]
+fn first_check_waits_for_the_start_of_the_other_members() {
+    for (peer_starts, notified_after) in [(true, 20), (false, 220)] {
+        let mut cluster = Cluster::new(2, job("other", 1), ONE_CHANNEL);
+        let tasks = cluster.world.alloc(cluster.world.live("other")[0]).tasks.to_vec();
+        let start = |cluster: &mut Cluster, index| {
+            let (id, since) = (cluster.slot(index), cluster.world.state.now);
+            let health = Some(CheckResult { status: CheckStatus::Starting, since, message: String::new() });
+            let task = TaskStatus { name: "web".into(), health, ..tasks[0].clone() };
+            let status = AllocStatus::new(id, 1, AllocState::Running, vec![task]);
+            cluster.world.report_on(cluster.world.alloc(id).node, status);
+        };
+        let mut web = job("web", 2);
+        web.groups.values_mut().for_each(|group| group.update.healthy_deadline = Duration::from_secs(300));
+        cluster.world.put(web);
+        cluster.world.settle();
+
+        start(&mut cluster, 0);
+        cluster.wait(20);
+        cluster.check(cluster.slot(0), CheckStatus::Failing);
+        cluster.wait(60);
+        if peer_starts {
+            start(&mut cluster, 1);
+        }
+
+        cluster.wait(notified_after - 2);
+        assert_eq!(cluster.take(), [""; 0]);
+        cluster.wait(4);
+        assert_eq!(cluster.take(), ["firing a job_down"]);
+    }
+}
