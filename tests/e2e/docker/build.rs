@@ -210,7 +210,7 @@ fn image_of_one_node_starts_on_the_others_and_outlives_that_node() {
 
 #[test]
 fn lost_build_of_a_node_is_reported_and_a_purge_forgets_it() {
-    let world = World::start(1);
+    let mut world = World::start(1);
     let build = |page: &str| {
         let config = json!({"Cmd": ["sh", "-c", format!("echo -n {page} >/page; exec sleep 1000")]});
         world.nodes[0].image("localhost/web:1", &config);
@@ -224,12 +224,20 @@ fn lost_build_of_a_node_is_reported_and_a_purge_forgets_it() {
     world.run("run app/web.yml", 0);
     assert_eq!(world.page(), "second");
 
+    world.write("short.yml", "name: short\nimage: localhost/web:1\nargs: ['true']\nparameters: {}");
+    world.run("run app/short.yml", 0);
     world.run("stop --wait web", 0);
     until(TIMEOUT, "the image is gone", || {
         world.nodes[0].call("DELETE /images/localhost/web:1", &Value::Null)
     });
     build("third");
     world.run("start web", 0);
+    world.cluster.kill_agent(0);
+    world.cluster.start_agent_with(0, &["--docker-socket", socket(&world.nodes[0])]);
+    until(TIMEOUT, "the agent has reconnected", || {
+        let output = world.cluster.run(&["exec", "web", "--", "true"]);
+        if output.code == 0 { Ok(()) } else { Err(output.stderr) }
+    });
     until(TIMEOUT, "`why` names the remedy", || {
         let why = world.cluster.run(&["why", "web"]).stdout;
         if why.contains("--pull` deploys the newest build") { Ok(()) } else { Err(why) }
@@ -242,6 +250,12 @@ fn lost_build_of_a_node_is_reported_and_a_purge_forgets_it() {
     until(TIMEOUT, "the warning has ended", || {
         let report = world.cluster.run(&["doctor"]).stdout;
         if report.contains("--pull") { Err(report) } else { Ok(()) }
+    });
+
+    world.run("trigger short --wait", 0);
+    until(TIMEOUT, "the warning outlasts a short run", || {
+        let report = world.cluster.run(&["doctor"]).stdout;
+        if report.contains("--pull") { Ok(()) } else { Err(report) }
     });
 }
 

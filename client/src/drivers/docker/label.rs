@@ -26,6 +26,9 @@ pub(super) const NAME: &str = "minijob.name";
 /// The task's stop timeout in seconds, for an agent that has no record of the task.
 pub(super) const STOP_TIMEOUT: &str = "minijob.stop_timeout";
 
+/// Marks a container that runs the node's own image with a tag, because the job's build is lost.
+pub(super) const LOST_IMAGE: &str = "minijob.lost_image";
+
 /// The conditions of a Docker request that lists objects.
 pub(super) type Filters = HashMap<String, Vec<String>>;
 

@@ -160,6 +160,8 @@ struct TrackedContainer {
     name: String,
     has_health: bool,
     kept_volumes: Vec<String>,
+    /// See [`label::LOST_IMAGE`].
+    lacks_build: bool,
     /// The container's IP addresses, in the order of the names of its networks.
     addresses: Vec<IpAddr>,
 }

@@ -25,6 +25,10 @@ const LOGIN_PATTERNS: [&str; 2] = ["no basic auth credentials", "unauthorized"];
 /// A pull that has made no progress for this long competes with the copies in the cluster.
 const REGISTRY_HEAD_START: Duration = Duration::from_secs(5);
 
+/// Every token can read a node's conditions, so this message does not name the image.
+pub(super) const LOST_IMAGE_MESSAGE: &str = "a job needs the node's own image, because no node that is up has the \
+    build that it was deployed with; `minijob restart JOB --pull` deploys the newest build and keeps copies of it";
+
 /// Publishes the progress of a pull until it is dropped.
 struct ShownProgress<'a>(&'a Shared, &'a AttemptId);
 
@@ -122,10 +126,7 @@ impl Shared {
         let _shown = ShownProgress(self, id);
         match self.load_copy(client, id, (container, key), token).await? {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // Every token can read a node's conditions, so this one does not name the image.
-                let message = "a job needs the node's own image, because no node that is up has the build that it was \
-                               deployed with; `minijob restart JOB --pull` deploys the newest build and keeps copies of it";
-                conditions.raise(LOST_IMAGE_CONDITION, Problem::new(message));
+                conditions.raise(LOST_IMAGE_CONDITION, Problem::new(LOST_IMAGE_MESSAGE));
                 Ok(())
             }
             Err(error) => {
@@ -212,6 +213,7 @@ impl Shared {
         }
         if self.daemon.optional(client.inspect_image(&id).await)?.is_none() {
             if container.settings.local.as_ref().is_some_and(|local| !local.is_pinned) {
+                container.settings.labels.insert(label::LOST_IMAGE.to_owned(), id);
                 return Ok(container);
             }
             return Err(DockerError::Image(ImageError::Rejected(format!(

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use bollard::Docker;
 use bollard::models::ContainerInspectResponse;
+use client_core::problems::Problem;
 use executor::protocol::{ExternalProcess, Start};
 use executor::{clock, start_ticks};
+use proto::images::LOST_IMAGE_CONDITION;
 use proto::model::Pull;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -19,6 +21,7 @@ use super::daemon::DOCKER_RESTART_TIMEOUT;
 use super::error::{DockerError, Result};
 use super::exec::{ExecProcess, failure};
 use super::output::OutputTarget;
+use super::pull::LOST_IMAGE_MESSAGE;
 use super::{Shared, TrackedContainer, cursor, health, label, output, state, unavailable};
 use crate::drivers::{
     AttemptId, Container, Driver as _, Health, Reply, StartFailure, StartSpec, Started, Usage,
@@ -311,6 +314,13 @@ impl Shared {
                 Err(failure) => return self.abort_start(&id, &docker_id, failure).await,
             }
         }
+
+        let lacks_build = label::of(inspected).is_some_and(|labels| labels.contains_key(label::LOST_IMAGE));
+        if lacks_build {
+            let problem = Problem::new(LOST_IMAGE_MESSAGE).after(Duration::ZERO);
+            self.conditions_of(id.alloc).raise(LOST_IMAGE_CONDITION, problem);
+        }
+
         let (done, output_done) = watch::channel(false);
         let tracked = TrackedContainer {
             started,
@@ -321,6 +331,7 @@ impl Shared {
             docker_id: docker_id.clone(),
             name: name_of(inspected).to_owned(),
             kept_volumes: super::volumes::kept(inspected),
+            lacks_build,
             has_health: health::from_inspect(inspected) != Health::None,
             addresses: self.addresses_of(inspected).await,
         };

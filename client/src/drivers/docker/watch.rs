@@ -9,7 +9,10 @@ use bollard::models::{
     ContainerState, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum as Phase,
 };
 use bollard::query_parameters::{ListContainersOptions, WaitContainerOptions};
+use client_core::problems::Problem;
 use futures::StreamExt;
+use proto::ids::AllocId;
+use proto::images::LOST_IMAGE_CONDITION;
 use tokio::time::timeout;
 
 use super::containers::is_running;
@@ -65,6 +68,13 @@ impl Shared {
         }
         let tracked = self.tracked.lock().get(&id).cloned();
         if let Some(tracked) = tracked {
+            // The allocation of a short run ends before anyone has seen its condition.
+            if tracked.lacks_build && !is_ours {
+                let problem =
+                    Problem::one_time(super::pull::LOST_IMAGE_MESSAGE).affecting([AllocId(id.alloc)]);
+                self.executor.conditions().raise(LOST_IMAGE_CONDITION, problem);
+            }
+
             if !matches!(final_state, FinalState::Unavailable) && exit.cause != ExitCause::DockerRestarted {
                 // Output that arrives later still reaches the log file, but not the tail.
                 self.wait_for_output(&id, OUTPUT_FLUSH_TIMEOUT).await;
