@@ -18,6 +18,8 @@ const LIST_INTERVAL: Duration = Duration::from_secs(60);
 /// The first wait after a failed step. It doubles up to about an hour.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 const MAX_DOUBLINGS: u32 = 7;
+/// The nodes that are tried for a copy while a client waits. The leader tries the others in the background.
+pub const TRIED_NODES: usize = 3;
 
 type Used = BTreeMap<ImageKey, ImageUse>;
 
@@ -94,7 +96,7 @@ impl Replicator {
             };
 
             has_acted = true;
-            if let Err(error) = self.take(step, key, inventory).await {
+            if let Err(error) = take(&self.hub, step, key, inventory).await {
                 tracing::warn!(namespace = key.namespace, image = %key, %error, "cannot keep a copy of an image");
                 let (count, retry_at) = self.failures.entry((key.clone(), step)).or_insert((0, began));
                 *retry_at = Instant::now() + RETRY_DELAY * 2_u32.pow(MAX_DOUBLINGS.min(*count));
@@ -108,17 +110,35 @@ impl Replicator {
         }
         has_acted
     }
+}
 
-    async fn take(&self, step: Step, key: &ImageKey, inventory: &Inventory) -> Result<(), Error> {
-        match step {
-            Step::Save(node) => self.hub.save_image(key, node).await,
-            Step::Copy { from, to } => {
-                let image = inventory[&from]
-                    .iter()
-                    .find(|image| image.key == *key)
-                    .expect("the step follows the inventory");
-                self.hub.copy_image(key, &image.id, from, to).await
+/// Adds the missing copies of one image at once.
+pub async fn replicate(cluster: &Cluster, hub: &Hub, key: &ImageKey) -> Result<(), Error> {
+    let Some(image) = copies::used_images(&cluster.snapshot()).remove(key) else { return Ok(()) };
+
+    for _ in 0..copies::MIN_COPIES {
+        let inventory = hub.image_inventory().await;
+        let mut result = Ok(());
+        for step in image.next_steps(&cluster.snapshot(), key, &inventory).into_iter().take(TRIED_NODES) {
+            result = take(hub, step, key, &inventory).await;
+            if result.is_ok() {
+                break;
             }
+        }
+        result?;
+    }
+    Ok(())
+}
+
+async fn take(hub: &Hub, step: Step, key: &ImageKey, inventory: &Inventory) -> Result<(), Error> {
+    match step {
+        Step::Save(node) => hub.save_image(key, node).await,
+        Step::Copy { from, to } => {
+            let image = inventory[&from]
+                .iter()
+                .find(|image| image.key == *key)
+                .expect("the step follows the inventory");
+            hub.copy_image(key, &image.id, from, to).await
         }
     }
 }

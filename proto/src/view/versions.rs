@@ -204,7 +204,7 @@ pub struct Candidate {
     pub behind: String,
 }
 
-/// What a submission found out about an image tag that the job already had.
+/// What a submission found out about an image tag.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImageNote {
     /// The image as named in the job.
@@ -219,6 +219,8 @@ pub struct ImageNote {
 pub enum ImageState {
     /// The tag has moved, and the job gets the new image.
     Updated,
+    /// The job gets an image that was built or loaded on a node.
+    Local,
     /// The tag has moved, and the job keeps its image.
     Moved,
     /// The registry or the node did not answer, and the job keeps its image.

@@ -209,6 +209,22 @@ fn image_of_one_node_starts_on_the_others_and_outlives_that_node() {
 }
 
 #[test]
+fn build_of_a_node_has_a_second_copy_when_run_returns() {
+    let mut world = World::start(2);
+    world.nodes[0].image("localhost/web:1", &json!({"Cmd": ["sleep", "1000"]}));
+    world.write("web.yml", &format!("name: web\nimage: localhost/web:1\nstop_timeout: 1s\n{SETTINGS}"));
+    world.run("node cordon n1", 0);
+
+    let output = world.run("run app/web.yml", 0).stdout;
+    world.cluster.kill_node(0);
+    assert!(output.contains("from node n0") && !output.contains("not pinned"), "{output}");
+
+    world.run("node uncordon n1", 0);
+    world.wait_healthy_on("n1");
+    assert!(world.run("run --pull app/web.yml", 1).stderr.contains("build it again"));
+}
+
+#[test]
 fn lost_build_of_a_node_is_reported_and_a_purge_forgets_it() {
     let mut world = World::start(1);
     let build = |page: &str| {

@@ -1,9 +1,11 @@
 //! The options and the steps that are shared by all commands that follow a deployment.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use proto::units::parse_duration;
+use proto::view::ImageState;
 
+use super::build::copy_node_builds;
 use super::print;
 use super::report::Report;
 use super::submitted::Submitted;
@@ -77,8 +79,16 @@ impl FollowArgs {
             return print::detached(submitted, progress);
         }
 
+        let began = Instant::now();
+        let deployed = async {
+            let reports = watch(servers, submitted, options, progress).await?;
+            for report in reports.iter().filter(|report| report.is_success()) {
+                self.await_image_copies(servers, report, began, progress).await;
+            }
+            Ok::<_, Failure>(reports)
+        };
         let reports = tokio::select! {
-            reports = watch(servers, submitted, options, progress) => reports?,
+            reports = deployed => reports?,
             _ = tokio::signal::ctrl_c() => return print::interrupted(submitted, progress),
         };
         print::without_report(submitted, &reports, progress)?;
@@ -92,5 +102,30 @@ impl FollowArgs {
             progress.stderr.error(error);
         }
         Ok(if errors.is_empty() { exit } else { Exit::FAILED })
+    }
+
+    /// A job whose image was built on a node cannot fail over before a second node has it.
+    async fn await_image_copies(
+        &self,
+        servers: &Servers,
+        report: &Report,
+        began: Instant,
+        progress: &mut Progress,
+    ) {
+        let Report { key, written, .. } = report;
+        if written.image_notes.iter().all(|note| note.state != ImageState::Local) {
+            return;
+        }
+
+        let remaining = self.timeout.map_or(Duration::MAX, |timeout| timeout.saturating_sub(began.elapsed()));
+        let copied = tokio::time::timeout(remaining, copy_node_builds(servers, key, progress)).await;
+        progress.live(&key.to_string(), &[]);
+
+        let cause = match copied {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.message,
+            Err(_) => "timed out".to_owned(),
+        };
+        progress.stderr.notice(&format!("{key}: no second node may have the image yet: {cause}"));
     }
 }

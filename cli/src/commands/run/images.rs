@@ -75,7 +75,10 @@ impl ImageUpdates {
 
 pub fn image_lines<'n>(job: &'n JobKey, notes: &'n [ImageNote]) -> impl Iterator<Item = Line> + 'n {
     notes.iter().map(move |ImageNote { image, state, message }| {
-        let tone = if *state == ImageState::Updated { Tone::Plain } else { Tone::Warn };
+        let tone = match state {
+            ImageState::Updated | ImageState::Local => Tone::Plain,
+            ImageState::Moved | ImageState::Unchecked => Tone::Warn,
+        };
         Line::new(tone, format!("{job}: {image}: {message}"))
     })
 }

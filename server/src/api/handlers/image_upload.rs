@@ -1,5 +1,7 @@
 //! Passes an image from the CLI to one node, and copies it to a second one.
 
+use std::collections::BTreeSet;
+
 use futures::StreamExt as _;
 use proto::api::Capability;
 use proto::error::Error;
@@ -13,13 +15,12 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Call, Caller, TaskQuery, logs};
 use crate::cluster::Cluster;
+use crate::image_copies::{TRIED_NODES, replicate};
 use crate::sessions::{ExecChannels, Hub, ImageSender};
 
 const QUEUED_MESSAGES: usize = 4;
 /// A client that receives nothing sends a ping. On a slow uplink, that ping would time out behind the image.
 const HEARTBEAT_INTERVAL: std::time::Duration = std::time::Duration::from_millis(300);
-/// The nodes that are tried for the second copy. The leader tries the others in the background.
-const SECOND_NODES: usize = 3;
 
 /// The output has `started` once the first node has the image, and a notice if no second node has taken it.
 ///
@@ -36,6 +37,12 @@ pub async fn upload_image(
     if !proto::names::is_name(&job.namespace) || !proto::names::is_name(&job.name) {
         return Err(Error::invalid("the upload names no valid job"));
     }
+    if options.from_nodes {
+        let builds =
+            copies::node_builds(&super::resolve::job(&cluster.snapshot(), caller, &job)?.current().job);
+        return Ok(copy_builds(cluster.clone(), context.hub.clone(), builds));
+    }
+
     let id =
         Digest::try_from(options.id).map_err(|reason| Error::invalid(format!("the image ID is {reason}")))?;
     let key = ImageKey::built(&job, &id);
@@ -86,6 +93,24 @@ pub async fn upload_image(
     Ok(ExecChannels { input, output })
 }
 
+/// Copies images that were built on a node to a second one. The output has a notice for each failure.
+fn copy_builds(cluster: Cluster, hub: Hub, builds: BTreeSet<ImageKey>) -> ExecChannels {
+    let (input, _) = mpsc::channel(1);
+    let (client, output) = mpsc::channel(QUEUED_MESSAGES);
+
+    tokio::spawn(async move {
+        send(&client, exec_output::Kind::Started(v1::ExecStarted {})).await;
+        for key in builds {
+            if let Err(error) = replicate(&cluster, &hub, &key).await {
+                let notice = format!("cannot copy {} to a second node: {}", key.name(), error.message);
+                send(&client, exec_output::Kind::Notice(notice)).await;
+            }
+        }
+        send(&client, exec_output::Kind::End(v1::ExecEnd { kind: Some(exec_end::Kind::Code(0)) })).await;
+    });
+    ExecChannels { input, output }
+}
+
 /// Uploading a lost image again changes no job, so nothing else would end the reschedule delay of its slots.
 async fn retry_failed_slots(cluster: &Cluster, caller: &Caller, job: &JobKey, image: &ImageKey) {
     for alloc in copies::failed_without(&cluster.snapshot(), job, image) {
@@ -108,7 +133,7 @@ async fn add_second_copy(
     others: &[NodeId],
 ) -> Result<(), Error> {
     let mut result = Ok(());
-    for to in others.iter().take(SECOND_NODES) {
+    for to in others.iter().take(TRIED_NODES) {
         result = hub.copy_image(key, id, from, *to).await;
         if result.is_ok() {
             break;

@@ -56,7 +56,7 @@ pub(super) async fn pin_images(
     let tags = images::tags(current.filter(|_| !is_purged), full.as_ref().unwrap_or(job), update);
     let (pins, report, failure) = choose(call, job, &tags).await;
     if let Some(error) = failure {
-        return Err(error.hint("the job was not changed; check the image name and the registry"));
+        return Err(error.hint("the job was not changed; check the name and the source of the image"));
     }
     images::pin(job, &pins);
     Ok(report)
@@ -77,19 +77,31 @@ async fn choose(call: Call<'_>, job: &Job, tags: &[Tag]) -> (Pins, ImageReport, 
                 Some((ImageState::Unchecked, format!("cannot check for a newer image: {reason}")))
             }
             Choice::Pin(pin) => {
-                if let (true, None, Some(registry)) = (tag.is_new(), &pin.digest, lookup.registry) {
+                let note = describe_pin(tag, &pin);
+                if let (true, None, None, Some(registry)) =
+                    (tag.is_new(), &note, &pin.digest, lookup.registry)
+                {
                     let reason = registry.err().unwrap_or_else(|| "the image was built locally".to_owned());
                     report.unpinned_images.insert(image.clone(), reason);
                 }
-                let id = pin.digest.as_ref().or(pin.local.as_ref().and_then(|local| local.id.as_ref()));
-                let note = id.filter(|_| !tag.is_new()).map(|id| format!("updating to {id:.19}"));
                 pins.insert(image.clone(), pin);
-                note.map(|message| (ImageState::Updated, message))
+                note
             }
         };
         report.image_notes.extend(note.map(|(state, message)| ImageNote { image, state, message }));
     }
     (pins, report, failure)
+}
+
+/// A new tag that gets its registry's image needs no note.
+fn describe_pin(tag: &Tag, pin: &images::Pin) -> Option<(ImageState, String)> {
+    if let Some((id, node)) = tag.build_of(pin) {
+        let action = if tag.is_new() { "using" } else { "updating to" };
+        return Some((ImageState::Local, format!("{action} {id:.19} from node {node}")));
+    }
+
+    let id = pin.digest.as_ref().or(pin.local.as_ref().and_then(|local| local.id.as_ref()))?;
+    (!tag.is_new()).then(|| (ImageState::Updated, format!("updating to {id:.19}")))
 }
 
 /// Returns what each tag refers to. Tags that one node cannot resolve are tried on the next, which may have

@@ -8,6 +8,8 @@ use proto::error::Error;
 use proto::images::ImageKey;
 use proto::model::{Build, Container, ImageName, Job, Pull};
 
+pub(super) use upload::copy_node_builds;
+
 use crate::api_client::{Servers, read};
 use crate::config::docker_socket::DockerSocket;
 use crate::output::Progress;

@@ -35,14 +35,12 @@ pub(super) async fn upload(
     let mut options = v1::UploadOptions {
         id: image.id.to_string(),
         nodes: runners.iter().map(|node| node.id.0).collect(),
-        attempt: 0,
+        ..Default::default()
     };
     let sent = Cell::new(0);
 
     loop {
-        let JobKey { namespace, name: alloc } = job.clone();
-        let start = v1::ExecStart { namespace, alloc, upload: Some(options.clone()), ..Default::default() };
-        let (input, output) = stream::open(servers, &start).await?;
+        let (input, output) = open(servers, job, options.clone()).await?;
 
         let (link, to_link, from_link) = Link::new();
         let reader = tokio::task::spawn_blocking(move || (link.serve(&mut image), image));
@@ -72,6 +70,20 @@ pub(super) async fn upload(
         bytes => format!("{job}: uploaded {key} ({} sent)", megabytes(bytes)),
     });
     Ok(())
+}
+
+/// Returns once a second node has been tried for each of the job's images that was built on a node.
+pub async fn copy_node_builds(servers: &Servers, job: &JobKey, progress: &mut Progress) -> Result<(), Error> {
+    let options = v1::UploadOptions { from_nodes: true, ..Default::default() };
+    let (_input, output) = open(servers, job, options).await?;
+    let (no_asks, _) = mpsc::channel(1);
+    follow(output, no_asks, job, &Cell::new(0), progress).await
+}
+
+async fn open(servers: &Servers, job: &JobKey, options: v1::UploadOptions) -> Result<(Input, Output), Error> {
+    let JobKey { namespace, name: alloc } = job.clone();
+    stream::open(servers, &v1::ExecStart { namespace, alloc, upload: Some(options), ..Default::default() })
+        .await
 }
 
 /// Returns only if the image cannot be read.

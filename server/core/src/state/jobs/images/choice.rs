@@ -112,6 +112,13 @@ impl Tag {
         self.policy == Pull::Always
     }
 
+    /// Returns the ID and the node of the build that a pin selects for all nodes.
+    #[must_use]
+    pub fn build_of<'p>(&self, pin: &'p Pin) -> Option<(&'p str, &'p str)> {
+        let local = pin.local.as_ref().filter(|_| pin.digest.is_none() && self.policy == Pull::Missing)?;
+        Some((local.id.as_ref()?, &local.node))
+    }
+
     /// Returns whether the job's image may be a build on any node, because no registry provides it.
     #[must_use]
     pub fn seeks_builds(&self, lookup: &Lookup) -> bool {
@@ -161,7 +168,12 @@ impl Tag {
             let can_continue =
                 if self.is_always_pulled() { self.is_new() } else { is_built && never_had_digest };
             if !can_continue {
-                return Choice::Fail(reason.clone());
+                return Choice::Fail(match self.current.as_ref().and_then(|pin| self.build_of(pin)) {
+                    Some((_, node)) => format!(
+                        "no node that is up has a newer build than the one from {node}; build it again ({reason})"
+                    ),
+                    None => reason.clone(),
+                });
             }
         }
         let takes_local = !self.is_always_pulled() && (self.follows_local || self.pulls || is_built);

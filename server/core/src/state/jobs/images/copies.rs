@@ -79,6 +79,13 @@ fn add_job(state: &State, record: &JobRecord, used: &mut BTreeMap<ImageKey, Imag
     }
 }
 
+/// Returns the images of a job that were built or loaded on a node.
+#[must_use]
+pub fn node_builds(job: &Job) -> BTreeSet<ImageKey> {
+    let keys = containers(job).filter_map(|container| ImageKey::of(&job.key.namespace, container));
+    keys.filter(|key| key.local_id().is_some()).collect()
+}
+
 /// Returns the allocations of a job that wait for a restart or for rescheduling because they could not get this image.
 #[must_use]
 pub fn failed_without(state: &State, job: &JobKey, image: &ImageKey) -> Vec<AllocId> {
@@ -153,9 +160,9 @@ impl ImageUse {
         }
 
         let Some(from) = nodes.iter().copied().find(has_copy) else {
-            let has_started = !self.ran_on.is_empty();
-            let origins =
-                self.origins(state, key).into_iter().filter(|node| has_started && nodes.contains(node));
+            // No registry can replace the build of a node, so it does not wait for its first start.
+            let is_due = key.local_id().is_some() || !self.ran_on.is_empty();
+            let origins = self.origins(state, key).into_iter().filter(|node| is_due && nodes.contains(node));
             return origins.map(Step::Save).collect();
         };
         let targets = rank(state, key, &self.runners(state), inventory, Some(from));
