@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::ids::NodeId;
-use proto::model::{EventKind, Group, JobType, Mount, Volume, VolumeSource};
+use proto::model::{Affinity, EventKind, Group, JobType, Mount, Volume, VolumeSource};
 
 use super::*;
 use crate::scheduler::{DataSearch, advice, simulate_loss};
@@ -637,4 +637,25 @@ fn failed_slot_keeps_its_capacity_until_its_job_is_stopped() {
     world.apply(Kind::StopJob { key: key(), purge: false });
     world.settle();
     assert_eq!(world.live("web").len(), 120);
+}
+
+#[test]
+fn new_preferences_restart_only_a_group_that_can_move() {
+    for (mut job, distinct, is_kept) in
+        [(db(2), "node.name", true), (db(2), "node.version", false), (job("db", 2), "node.name", false)]
+    {
+        let mut world = running(job.clone());
+        world.advance(60_000);
+        world.settle_healthy();
+
+        for group in job.groups.values_mut() {
+            group.placement.distinct = Some(distinct.into());
+            group.placement.affinities = vec![Affinity { when: r#"meta.rack == "a""#.into(), weight: 50 }];
+        }
+        let first = world.live("db")[0];
+        world.put(job);
+
+        let current = world.state.jobs.get(&key()).expect("job").current();
+        assert_eq!(current.has_spec_of(world.alloc(first)), is_kept, "{distinct}");
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobspec::expr::{Expr, NodeAttributes};
+use jobspec::expr::{Expr, NodeAttributes, Path};
 use proto::ids::JobVersion;
 use proto::model::{Desired, Group, Job, NodeIdentity, Placement};
 
@@ -69,6 +69,12 @@ impl State {
         if is_settled && !new.kind.is_batch() && allocs.clone().any(Alloc::is_active) {
             old.placement.constraints.clone_from(&new.placement.constraints);
             old.placement.node.clone_from(&new.placement.node);
+
+            // A replacement would return to the node with its data, whatever the group prefers.
+            let cannot_move = allocs.clone().all(|alloc| record.bound_node(name, alloc.index).is_some());
+            if cannot_move && self.are_distinct(&new.placement, allocs.clone()) {
+                old.placement.clone_from(&new.placement);
+            }
         }
         let may_stay = |alloc: &Alloc| {
             record.spec_of(alloc).is_none_or(|spec| spec.placement == new.placement)
@@ -78,6 +84,18 @@ impl State {
         let is_risky = adds_probe(&old, new) || moves_service(job, name, &old, new);
         let is_in_place = older.job.meta == job.meta && old.can_update_in_place(new) && !is_risky;
         older.spec_version.get(name).copied().filter(|_| is_in_place && allocs.clone().all(may_stay))
+    }
+
+    /// Returns whether the nodes of these allocations meet `distinct`.
+    fn are_distinct<'a>(&self, placement: &Placement, mut allocs: impl Iterator<Item = &'a Alloc>) -> bool {
+        let Some(attribute) = &placement.distinct else { return true };
+        let value_of = |alloc: &Alloc| {
+            let path: Path = attribute.parse().ok()?;
+            NodeAttributes::new(&self.nodes.get(&alloc.node)?.identity).value(&path)
+        };
+
+        let mut seen = BTreeSet::new();
+        allocs.all(|alloc| value_of(alloc).is_some_and(|value| seen.insert(value)))
     }
 }
 
