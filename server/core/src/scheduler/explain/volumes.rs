@@ -6,6 +6,7 @@ use proto::ids::{JobKey, NodeId};
 use proto::names::alloc_name;
 
 use crate::scheduler::capacity::ProposedCapacity;
+use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::filter::{FilterReason, Request};
 use crate::scheduler::reconcile::SlotRequest;
 use crate::state::{JobRecord, State};
@@ -59,8 +60,11 @@ pub(crate) fn advice(
     let is_free = |index: &u32| record.occupant_of(&request.group, *index).is_none();
     let free = (0..request.spec().count).filter(is_free);
     let bound_nodes = free.filter_map(|index| record.bound_node(&request.group, index));
-    let mut bound_nodes =
-        bound_nodes.chain(record.data_nodes().into_iter().filter(|_| !request.spec().kind.is_per_node()));
+    let occupied = (0..request.spec().count).filter_map(|index| record.bound_node(&request.group, index));
+    let blocked = occupied.filter(|node| update_problem(request, capacity, *node).is_some());
+    let mut bound_nodes = bound_nodes
+        .chain(blocked)
+        .chain(record.data_nodes().into_iter().filter(|_| !request.spec().kind.is_per_node()));
     let (bound_node, (name, reason)) =
         bound_nodes.find_map(|node| Some((node, bound_node_problem(request, capacity, node)?)))?;
     let key = &record.key;
@@ -112,5 +116,18 @@ fn bound_node_problem<'s>(
     let node = capacity.state.nodes.get(&bound_node)?;
     let row_index = capacity.table.index_of(bound_node)?;
     let reason = request.filter_reason(row_index, &capacity.table.row(row_index), capacity)?;
-    Some((node.identity.name.as_str(), reason))
+    Some((node.identity.name.as_str(), update_problem(request, capacity, bound_node).unwrap_or(reason)))
+}
+
+/// Returns why the outdated allocation on a node cannot be replaced there, if that allocation hides the reason by
+/// excluding its own node.
+fn update_problem(request: &Request, capacity: &ProposedCapacity<'_>, node: NodeId) -> Option<FilterReason> {
+    let state = capacity.state;
+    let record = state.jobs.get(&request.job).filter(|_| request.constraints.is_exclusive())?;
+    let mut allocs = state.active_allocs(record, &request.group);
+    let old = allocs.find(|alloc| alloc.node == node && !record.current().has_spec_of(alloc))?;
+
+    let request = request.instead_of(state, record, old, &mut FeasibilityCache::default());
+    let row_index = capacity.table.index_of(node)?;
+    request.filter_reason(row_index, &capacity.table.row(row_index), capacity)
 }

@@ -659,3 +659,25 @@ fn new_preferences_restart_only_a_group_that_can_move() {
         assert_eq!(current.has_spec_of(world.alloc(first)), is_kept, "{distinct}");
     }
 }
+
+#[test]
+fn blocked_update_names_its_cause_and_a_correction_restarts_nothing() {
+    let mut world = running(db(2));
+    let allocs = world.live("db");
+    let deploy = |world: &mut World, distinct: &str| {
+        world.advance(60_000);
+        world.settle_healthy();
+
+        let mut job = db(2);
+        job.groups.values_mut().for_each(|group| group.placement.distinct = Some(distinct.into()));
+        world.put(job);
+        (0..4).for_each(|_| world.settle_healthy());
+    };
+
+    deploy(&mut world, "node.version");
+    let text = wait_message(&world) + &current_advice(&world);
+    assert!(text.contains("`node.version`") && !text.contains("multi_writer"), "{text}");
+
+    deploy(&mut world, "node.name");
+    assert_eq!(world.live("db"), allocs);
+}

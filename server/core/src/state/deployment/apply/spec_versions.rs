@@ -65,8 +65,7 @@ impl State {
             self.live_allocs(record).filter(|alloc| *alloc.group == *name && older.has_spec_of(alloc));
 
         // As in Nomad, new constraints replace no service that already meets them.
-        let is_settled = older.version == record.current().version && older.deployment.is_successful();
-        if is_settled && !new.kind.is_batch() && allocs.clone().any(Alloc::is_active) {
+        if older.deployment.is_successful() && !new.kind.is_batch() && allocs.clone().any(Alloc::is_active) {
             old.placement.constraints.clone_from(&new.placement.constraints);
             old.placement.node.clone_from(&new.placement.node);
 
