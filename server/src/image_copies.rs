@@ -118,6 +118,8 @@ pub async fn replicate(cluster: &Cluster, hub: &Hub, key: &ImageKey) -> Result<(
 
     for _ in 0..copies::MIN_COPIES {
         let inventory = hub.image_inventory().await;
+        require_second_node(cluster, &inventory)?;
+
         let mut result = Ok(());
         for step in image.next_steps(&cluster.snapshot(), key, &inventory).into_iter().take(TRIED_NODES) {
             result = take(hub, step, key, &inventory).await;
@@ -126,6 +128,16 @@ pub async fn replicate(cluster: &Cluster, hub: &Hub, key: &ImageKey) -> Result<(
             }
         }
         result?;
+    }
+    Ok(())
+}
+
+/// Fails if the cluster has a node for a second copy, but none has answered.
+pub fn require_second_node(cluster: &Cluster, inventory: &Inventory) -> Result<(), Error> {
+    if copies::lacks_nodes(&cluster.snapshot(), inventory) {
+        return Err(Error::unavailable(
+            "no other node with Docker answers; the copy follows when one is back",
+        ));
     }
     Ok(())
 }

@@ -225,6 +225,34 @@ fn build_of_a_node_has_a_second_copy_when_run_returns() {
 }
 
 #[test]
+fn single_copy_is_reported_and_its_return_replaces_another_build() {
+    let mut world = World::start(2);
+    let build = |node: usize, page: &str| {
+        let config = json!({"Cmd": ["sh", "-c", format!("echo -n {page} >/page; exec sleep 1000")]});
+        world.nodes[node].image("localhost/web:1", &config);
+    };
+    build(1, "other");
+    build(0, "first");
+    world.write("web.yml", &format!("name: web\nimage: localhost/web:1\nstop_timeout: 1s\n{SETTINGS}"));
+    world.run("node cordon n1", 0);
+    world.cluster.kill_node(1);
+
+    let warnings = world.run("run app/web.yml", 0).stderr;
+    assert!(warnings.contains("no other node with Docker answers"), "{warnings}");
+
+    world.cluster.kill_node(0);
+    world.cluster.start_agent_with(1, &["--docker-socket", socket(&world.nodes[1])]);
+    world.run("node uncordon n1", 0);
+    world.wait_healthy_on("n1");
+    assert_eq!(world.page(), "other");
+
+    world.cluster.start_agent_with(0, &["--docker-socket", socket(&world.nodes[0])]);
+    world.wait_for_copies(&[0, 1], 2);
+    world.run("restart web --pull", 0);
+    assert_eq!(world.page(), "first");
+}
+
+#[test]
 fn lost_build_of_a_node_is_reported_and_a_purge_forgets_it() {
     let mut world = World::start(1);
     let build = |page: &str| {

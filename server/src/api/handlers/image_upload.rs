@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Call, Caller, TaskQuery, logs};
 use crate::cluster::Cluster;
-use crate::image_copies::{TRIED_NODES, replicate};
+use crate::image_copies::{TRIED_NODES, replicate, require_second_node};
 use crate::sessions::{ExecChannels, Hub, ImageSender};
 
 const QUEUED_MESSAGES: usize = 4;
@@ -73,7 +73,8 @@ pub async fn upload_image(
         let end = match hub.relay_image(sender, first, receiver).await {
             Ok(()) => {
                 send(&client, exec_output::Kind::Started(v1::ExecStarted {})).await;
-                if let Err(error) = add_second_copy(&hub, &key, &id, first, &others).await {
+                let copied = add_second_copy(&hub, &key, &id, first, &others).await;
+                if let Err(error) = copied.and_then(|()| require_second_node(&cluster, &inventory)) {
                     send(
                         &client,
                         exec_output::Kind::Notice(format!("only one node has the image: {}", error.message)),

@@ -261,8 +261,12 @@ pub(super) async fn renew_images(call: Call<'_>, restart: &RestartJob) -> Result
     if let Some(error) = failure.filter(|_| restart.pull) {
         return Err(error.hint("nothing was restarted"));
     }
+
+    // A lost build that is back needs no new pin, but its job still runs another image.
+    let restarts_all =
+        !restart.pull || (pins.is_empty() && images::lacks_build(&call.cluster.snapshot(), &key));
     let (at_once, restart) =
-        (restart.at_once, (!restart.pull).then(|| Restart { group: restart.group.clone() }));
+        (restart.at_once, restarts_all.then(|| Restart { group: restart.group.clone() }));
     let result = call.write_job(&key, Kind::RenewImages { key: key.clone(), at_once, pins, restart }).await?;
     Ok(Some(with_placement(call.cluster, &key, WriteResult { image_notes, ..result }).await))
 }

@@ -114,6 +114,14 @@ pub fn docker_nodes(state: &State) -> Vec<NodeId> {
     nodes.filter(|node| node.attributes.contains_key(Group::DOCKER_CONSTRAINT)).map(|node| node.id).collect()
 }
 
+/// Returns whether too few nodes have answered for all copies, although the cluster has more nodes with Docker.
+#[must_use]
+pub fn lacks_nodes(state: &State, inventory: &Inventory) -> bool {
+    let with_docker =
+        state.nodes.values().filter(|node| node.identity.attributes.contains_key(Group::DOCKER_CONSTRAINT));
+    inventory.len() < with_docker.count().min(MIN_COPIES)
+}
+
 impl ImageUse {
     /// Returns the nodes that meet the constraints of a job with this image.
     #[must_use]

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use choice::{Choice, LocalTag, Lookup, Tag, tags};
 use jobspec::expr::{Expr, NodeAttributes};
 use proto::ids::{JobKey, NodeId};
+use proto::images::LOST_IMAGE_CONDITION;
 use proto::model::{Container, Group, Job, LocalImage, Pull};
 use serde::{Deserialize, Serialize};
 
@@ -94,6 +95,16 @@ pub fn deployed_builds(state: &State, job: &JobKey, image: &str) -> Vec<LocalTag
     builds
         .map(|LocalImage { node, id, tagged_at, .. }| LocalTag { node, id, tagged_at, ..LocalTag::default() })
         .collect()
+}
+
+/// Returns whether an allocation of a job runs its node's own image instead of the job's build. Runs do not count,
+/// because each one looks for the build again.
+#[must_use]
+pub fn lacks_build(state: &State, job: &JobKey) -> bool {
+    state.allocs_of(job).filter(|alloc| alloc.is_active() && alloc.run.is_none()).any(|alloc| {
+        let mut conditions = state.nodes.get(&alloc.node).into_iter().flat_map(|node| node.monitored.iter());
+        conditions.any(|it| it.name == LOST_IMAGE_CONDITION && it.allocs.contains(&alloc.id))
+    })
 }
 
 /// Returns the nodes that the job is pinned to, and then those that run it. A node can appear several times.
