@@ -34,7 +34,7 @@ enum Topology {
     SingleServer,
     /// A client agent that joins the server with this gossip port.
     Client(u16),
-    /// One of several servers: its index, and the gossip ports of all servers.
+    /// One of three servers: its index, and the gossip ports of the earlier ones.
     ClusterMember(usize, Vec<u16>),
 }
 
@@ -86,13 +86,16 @@ impl Consul {
     /// See [`Consul::start`].
     #[must_use]
     pub fn start_three_secured() -> [Self; 3] {
-        let mut all =
-            [0, 1, 2].map(|number| Self::prepare(true, Topology::ClusterMember(number, Vec::new())));
-        let gossip: Vec<u16> = all.iter().map(|one| one.ports[2]).collect();
-        for (number, one) in all.iter_mut().enumerate() {
-            one.topology = Topology::ClusterMember(number, gossip.clone());
-            one.spawn();
-        }
+        let mut gossip = Vec::new();
+        let all = [0, 1, 2].map(|number| {
+            let mut server = Self::prepare(true, Topology::ClusterMember(number, gossip.clone()));
+            gossip.push(server.ports[2]);
+            server.spawn();
+
+            // The next server must be able to join this one, and must not choose its ports.
+            until(STARTUP_TIMEOUT, "Consul listens", || server.get("/v1/status/leader"));
+            server
+        });
         all.iter().for_each(Self::wait);
         all
     }
@@ -143,8 +146,8 @@ impl Consul {
         let role = match &self.topology {
             Topology::SingleServer => "server = true\nbootstrap_expect = 1".to_owned(),
             Topology::Client(port) => join(&[*port]),
-            Topology::ClusterMember(_, all) => {
-                format!("server = true\nbootstrap_expect = {}\n{}", all.len(), join(all))
+            Topology::ClusterMember(_, earlier) => {
+                format!("server = true\nbootstrap_expect = 3\n{}", join(earlier))
             }
         };
         let name = self.name();
