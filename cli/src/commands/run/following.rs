@@ -126,6 +126,6 @@ impl FollowArgs {
             Ok(Err(error)) => error.message,
             Err(_) => "timed out".to_owned(),
         };
-        progress.stderr.notice(&format!("{key}: no second node may have the image yet: {cause}"));
+        progress.stderr.notice(&format!("{key}: cannot confirm a second copy of the image: {cause}"));
     }
 }
