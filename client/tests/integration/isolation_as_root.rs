@@ -233,10 +233,18 @@ async fn pid_namespace_isolates_task_and_preserves_exit_status(cgroups: &'static
     host.wait_for_output(&spec, "ready").await;
     let inits = || support::children(host.reaper).into_iter().filter(|(pid, _)| comm(*pid) == "minijob init");
     assert_eq!(inits().count(), 1, "{cgroups}");
+    wait_for("the init discards its heap", || inits().all(|(pid, _)| !has_heap(pid)).then_some(())).await;
     driver.stop(spec.id.clone(), libc::SIGTERM, Duration::from_millis(500)).await.unwrap().unwrap();
     assert_eq!(await_exit(&driver, &spec).await.cause, ExitCause::Exit(5), "{cgroups}");
     assert!(!alive(pid));
     wait_for("no init", || (inits().count() == 0).then_some(())).await;
+}
+
+/// Returns whether any page of the process's heap is in memory.
+fn has_heap(pid: u32) -> bool {
+    let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
+    let mut sizes = maps.split("[heap]").skip(1).filter_map(|heap| heap.split_once("Rss:"));
+    sizes.any(|(_, size)| !size.trim_start().starts_with("0 kB"))
 }
 
 fn comm(pid: u32) -> String {

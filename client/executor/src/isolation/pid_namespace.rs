@@ -12,6 +12,9 @@ use std::os::unix::net::UnixStream;
 
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SignalFd, siginfo};
+use procfs::FromRead as _;
+use procfs::process::{MMapPath, MemoryMaps};
 
 use crate::process;
 use crate::process::tree;
@@ -123,17 +126,37 @@ fn run_init<'a>(mut socket: UnixStream, mut groups: impl Iterator<Item = &'a Fil
         let _ = fs::write("/proc/sys/kernel/ns_last_pid", outside.as_os_str().as_encoded_bytes());
     }
     let joined = groups.try_for_each(|mut group| group.write_all(b"0"));
-    let ready =
-        joined.and_then(|()| process::close_all_but(&[socket.as_fd()])).and_then(|()| socket.write_all(&[1]));
-    let mut ack = [0u8];
-    if ready.and_then(|()| socket.read_exact(&mut ack)).is_err() {
+    let closed = joined.and_then(|()| process::close_all_but(&[socket.as_fd()]));
+
+    // SIGCHLD is blocked like all signals, so it stays pending until it is read.
+    let Ok(exits) = SignalFd::new(&SigSet::from(Signal::SIGCHLD)) else { process::exit(1) };
+
+    let ready = closed.and_then(|()| socket.write_all(&[1]));
+    if ready.and_then(|()| socket.read_exact(&mut [0])).is_err() {
         process::exit(1)
     }
     drop(socket);
-    // SIGCHLD is blocked like all signals, so it stays pending until `wait` consumes it.
-    let children: SigSet = [Signal::SIGCHLD].into_iter().collect();
+
+    reap_without_heap(&exits)
+}
+
+/// Reaps orphans forever. It first discards the heap, because each page that the executor writes later would otherwise
+/// leave a private copy here: about 130 kB per task.
+fn reap_without_heap(exits: &SignalFd) -> ! {
+    if let Some((start, end)) = heap_range() {
+        // SAFETY: This process has one thread and blocks all signals. The function never returns, and the loop only makes
+        // system calls with arguments on the stack, so nothing reads the heap again.
+        unsafe { libc::madvise(start as *mut libc::c_void, (end - start) as usize, libc::MADV_DONTNEED) };
+    }
+
     loop {
         while let Ok(Some(_)) = rustix::process::wait(rustix::process::WaitOptions::NOHANG) {}
-        let _ = children.wait();
+        let _ = rustix::io::read(exits, &mut [0u8; size_of::<siginfo>()]);
     }
+}
+
+fn heap_range() -> Option<(u64, u64)> {
+    let maps = MemoryMaps::from_file("/proc/self/maps").ok()?;
+    let heap = maps.iter().filter(|map| map.pathname == MMapPath::Heap).map(|map| map.address);
+    heap.reduce(|(start, _), (_, end)| (start, end))
 }
