@@ -288,7 +288,7 @@ fn check_space(file: &File, bytes: u64) -> io::Result<()> {
     if disk.f_bavail * disk.f_frsize < reserve.saturating_add(bytes) {
         let message = format!(
             "the disk of the agent's data directory is too full; {} MB must stay free",
-            reserve / 1_000_000
+            reserve.div_ceil(1_000_000)
         );
         return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }

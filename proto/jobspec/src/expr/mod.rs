@@ -14,6 +14,7 @@ use std::sync::{Arc, LazyLock};
 pub use attributes::{NodeAttributes, Path};
 use cel::parser::Parser;
 use cel::{Context, Env, IdedExpr, Value};
+use proto::model::{NodeIdentity, Placement};
 use proto::panic::contain;
 use references::References;
 
@@ -109,6 +110,21 @@ impl Expr {
         debug_assert!(added.is_ok(), "`version` is not a function of CEL");
         context
     }
+}
+
+/// Returns whether a node meets the keys `node` and `constraints`. No node meets an invalid constraint.
+#[must_use]
+pub fn allows(placement: &Placement, node: &NodeIdentity) -> bool {
+    let attributes = NodeAttributes::new(node);
+    let holds = |text: &String| Expr::parse(text).is_ok_and(|expr| expr.matches(&attributes));
+
+    placement.node.as_ref().is_none_or(|pin| is_named(node, pin)) && placement.constraints.iter().all(holds)
+}
+
+/// Returns whether the value of the key `node` is the name or the ID of this node.
+#[must_use]
+pub fn is_named(node: &NodeIdentity, pin: &str) -> bool {
+    pin == node.name || pin.parse() == Ok(node.id)
 }
 
 #[cfg(test)]

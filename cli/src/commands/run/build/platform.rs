@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use jobspec::expr::{Expr, NodeAttributes};
+use jobspec::expr::allows;
 use proto::error::Error;
 use proto::ids::JobKey;
 use proto::images::docker_architecture;
 use proto::model::{Container, Group, Job, Liveness, NodeIdentity};
 use proto::view::NodeView;
 
-use crate::commands::run::local_node::{has_docker, has_name_or_id};
+use crate::commands::run::local_node::has_docker;
 
 /// Returns the nodes that are up and can run a group with one of the selected containers.
 pub(super) fn runners<'n>(
@@ -39,11 +39,8 @@ fn can_run(node: &NodeView, group: &Group) -> bool {
         failure_domain,
         leaving: None,
     };
-    let attributes = NodeAttributes::new(&identity);
 
-    let mut constraints = group.placement.constraints.iter().flat_map(|text| Expr::parse(text));
-    group.placement.node.as_ref().is_none_or(|pin| has_name_or_id(node, pin))
-        && constraints.all(|it| it.matches(&attributes))
+    allows(&group.placement, &identity)
 }
 
 /// Returns the platform of the nodes, such as `linux/amd64`. Fails unless there is exactly one.

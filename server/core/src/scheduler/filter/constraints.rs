@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use jobspec::expr::{Expr, NodeAttributes, Path};
+use jobspec::expr::{self, Expr, NodeAttributes, Path};
 use proto::ids::NodeId;
 use proto::model::{Group, Job};
 
@@ -176,9 +176,8 @@ impl Constraints {
 
     /// Returns the first constraint that a node violates.
     pub(crate) fn violation(&self, state: &State, class: Class, node: NodeId) -> Option<ConstraintViolation> {
-        let is_named = |pin: &String| {
-            state.nodes.get(&node).is_some_and(|it| it.identity.name == *pin || pin.parse() == Ok(node))
-        };
+        let is_named =
+            |pin: &String| state.nodes.get(&node).is_some_and(|it| expr::is_named(&it.identity, pin));
         if !self.pin.as_ref().is_none_or(is_named) {
             return Some(ConstraintViolation::Pin);
         }

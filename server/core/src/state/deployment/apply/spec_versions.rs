@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobspec::expr::{Expr, NodeAttributes, Path};
+use jobspec::expr::{NodeAttributes, Path, allows};
 use proto::ids::JobVersion;
-use proto::model::{Desired, Group, Job, NodeIdentity, Placement};
+use proto::model::{Desired, Group, Job, Placement};
 
 use crate::state::deployment::steps_of;
 use crate::state::{Alloc, JobRecord, State, VersionRecord};
@@ -96,16 +96,6 @@ impl State {
         let mut seen = BTreeSet::new();
         allocs.all(|alloc| value_of(alloc).is_some_and(|value| seen.insert(value)))
     }
-}
-
-/// Returns whether a node meets `node` and `constraints`.
-fn allows(placement: &Placement, node: &NodeIdentity) -> bool {
-    let attributes = NodeAttributes::new(node);
-    placement.node.as_ref().is_none_or(|pin| *pin == node.name || pin.parse() == Ok(node.id))
-        && placement
-            .constraints
-            .iter()
-            .all(|text| Expr::parse(text).is_ok_and(|expr| expr.matches(&attributes)))
 }
 
 /// Returns whether `new` replaces a registration of `old` with a different one. A registry may refuse that one,
