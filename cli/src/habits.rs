@@ -25,6 +25,8 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("nodes", "node"),
     ("node list", "node status"),
     ("alloc list", "alloc"),
+    ("alloc ls", "alloc"),
+    ("alloc status", "status"),
     ("alloc logs", "logs"),
     ("alloc exec", "exec"),
     ("alloc restart", "restart"),

@@ -101,7 +101,6 @@ alert ack 1                     | CLUSTER
 alert mute j                    | JOB
 alert unmute j                  | JOB
 alloc                           | JOB --stale
-alloc status a                  | JOB --stale
 node                            | READ
 node status                     | READ
 node cordon n                   | CLUSTER

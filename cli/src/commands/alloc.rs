@@ -1,4 +1,4 @@
-//! `minijob alloc`: shows one allocation or lists the non-terminal ones.
+//! `minijob alloc`: lists the non-terminal allocations.
 
 use proto::error::Kind;
 use proto::model::DEFAULT_NAMESPACE;
@@ -14,42 +14,12 @@ use crate::output::{Cell, Out, Table, ago, cells};
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob alloc                   List active allocations
-  minijob alloc status web.api.0  Select by job, group and index
-  minijob alloc status 4f2g       Select by ID prefix
-  minijob alloc status web        Select the only allocation of a job";
+  minijob alloc             List the allocations of all jobs
+  minijob status web.api.0  Show one of them";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
-    /// Without a subcommand, active allocations are listed.
-    #[command(subcommand)]
-    pub command: Option<AllocCommand>,
-}
-
-#[derive(Debug, clap::Subcommand)]
-pub enum AllocCommand {
-    /// Show an allocation's node, tasks, exits and last output
-    #[command(after_help = EXAMPLES)]
-    Status {
-        /// Allocation (web.0, shop.api.0 or ID prefix), or a job with one allocation
-        #[arg(value_name = "ALLOC")]
-        alloc: String,
-    },
-}
-
-pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let Some(AllocCommand::Status { alloc }) = &args.command else { return list(global) };
-    let found = with_servers(global, async |servers| {
-        let (namespace, name) = global.qualify(alloc);
-        let name = match super::target::split_group(alloc) {
-            Some(_) => super::target::find_task(&servers, global, alloc, None).await?.alloc,
-            None => name.to_owned(),
-        };
-        Ok(read::alloc(&servers, namespace, &name).await?)
-    })?;
-    found.print(global, |out, view| status::alloc::show(out, view, now()))
-}
+pub struct Args {}
 
 /// Non-terminal allocations, both parsed and as the server's original JSON.
 #[derive(Default)]
@@ -58,7 +28,7 @@ struct AllocList {
     raw: Vec<Value>,
 }
 
-fn list(global: &Global) -> Result<Exit, Failure> {
+pub fn main(global: &Global) -> Result<Exit, Failure> {
     let namespace = global.namespace().unwrap_or_default();
     let found = with_servers(global, async |servers| fetch_allocs(&servers, namespace).await)?;
     Out::new(global).print(&serde_json::json!({"items": found.raw}), |out| match &found.views[..] {

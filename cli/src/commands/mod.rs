@@ -233,7 +233,7 @@ pub enum Command {
     Uptime(uptime::Args),
     /// Manage alerts and notification channels
     Alert(alert::Args),
-    /// List and inspect allocations
+    /// List active allocations
     Alloc(alloc::Args),
     /// List, inspect, cordon and drain nodes
     Node(node::Args),
@@ -338,7 +338,7 @@ fn run_command(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Uptime(args) => uptime::main(&args, &in_context()?),
         Command::Rebalance(args) => rebalance::main(&args, &in_context()?),
         Command::Alert(args) => alert::main(&args, &in_context()?),
-        Command::Alloc(args) => alloc::main(&args, &in_context()?),
+        Command::Alloc(_) => alloc::main(&in_context()?),
         Command::JoinToken(args) => join_token::main(&args, &in_context()?),
         Command::Node(args) => node::main(&args, &in_context()?),
         Command::Volume(args) => volume::main(&args, &in_context()?),

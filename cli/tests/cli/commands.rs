@@ -602,14 +602,14 @@ fn server_members_and_alloc_status_show_current_state() {
     let output = Sandbox::new().run_against(&lost.url(), &["server", "members", "--json"]);
     assert_eq!(output.code, Some(1), "{output:?}");
     let server = Server::start(Script {
-        allocs: BTreeMap::from([("web".into(), healthy("web", 0))]),
+        allocs: BTreeMap::from([("web.0".into(), healthy("web", 0))]),
         ..Script::default()
     });
     let sandbox = Sandbox::new();
-    let output = sandbox.run_against(&server.url(), &["alloc", "status", "web"]);
+    let output = sandbox.run_against(&server.url(), &["alloc", "status", "web.0"]);
     assert!(output.code == Some(0) && output.stdout.starts_with("web.0  healthy\n"), "{output:?}");
     assert_eq!(
-        sandbox.run_against(&server.url(), &["alloc", "status", "web", "--json"]).json()["name"],
+        sandbox.run_against(&server.url(), &["alloc", "status", "web.0", "--json"]).json()["name"],
         "web.0"
     );
 }
