@@ -23,7 +23,7 @@ fn node_failure_reschedule_time() {
 #[test]
 #[ignore = "measures time: tests/run --long timings"]
 fn node_failure_reschedule_time_with_short_timeout() {
-    let durations = node_deaths(&[("MINIJOB_NODE_TIMEOUT", "1s"), ("MINIJOB_HEARTBEAT", "250ms")]);
+    let durations = node_deaths(&["heartbeat=250ms", "node_timeout=1s"]);
     let median = report("node dies, `node_timeout: 1s`, until the last replacement runs", durations.clone());
     assert!(median <= Duration::from_millis(1500), "{durations:?}");
 }
@@ -149,14 +149,13 @@ fn leader_host_failure_reschedule_time() {
 }
 
 /// Kills one agent-only host per round, and returns the time until all tasks ran again in each round.
-fn node_deaths(environment: &[(&str, &str)]) -> Vec<Duration> {
+fn node_deaths(settings: &[&str]) -> Vec<Duration> {
     let mut cluster = Cluster::new(5, 3);
-    let environment: Vec<_> =
-        environment.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-    for host in &mut cluster.hosts {
-        host.environment.clone_from(&environment);
-    }
     cluster.bootstrap();
+    for setting in settings {
+        cluster.run_ok(&["operator", "settings", "set", setting]);
+    }
+
     cluster.serve("web", tasks() as u32);
     let mut durations = Vec::new();
     // Rescheduled allocations do not move back, so alternate between the two agent-only hosts.

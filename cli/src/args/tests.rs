@@ -154,7 +154,7 @@ token revoke t                  | CLUSTER
 token rotate t                  | CLUSTER --ttl --grace
 login                           | --json --addr --name
 whoami                          | READ
-server                          | DAEMON --name --listen --heartbeat --node-timeout --raft-heartbeat --raft-election-timeout --join --bootstrap-expect --snapshots-to --snapshots-every --snapshots-keep --key-file --tls-cert --tls-key
+server                          | DAEMON --name --listen --raft-heartbeat --raft-election-timeout --join --bootstrap-expect --snapshots-to --snapshots-every --snapshots-keep --key-file --tls-cert --tls-key
 server members                  | READ
 agent                           | DAEMON REGISTRATOR --standalone --name --servers --token --token-file --join-token --join-token-file --network --http-addr --meta --failure-domain --capacity --reserve --volume --allow-path --allow-root --allow-user --default-user --drain-on-shutdown --max-download --watch-unit --names --names-port --ingress-http --ingress-https
 agent --standalone              | DAEMON REGISTRATOR

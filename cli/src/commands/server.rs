@@ -5,7 +5,6 @@ use std::net::{SocketAddr, TcpListener};
 use pki::tls::OperatorCertificate;
 use proto::error::{Error, io_message};
 use proto::key::ClusterKey;
-use server::leader::Overrides;
 use server::raft::Timings;
 use tokio::sync::watch;
 use tracing::info;
@@ -110,7 +109,6 @@ fn options(
             election_min: election.min,
             election_max: election.max,
         },
-        overrides: Overrides { heartbeat: config.heartbeat.value, node_timeout: config.node_timeout.value },
         key: keys.next(),
         old_key: keys.next(),
         tls_cert,

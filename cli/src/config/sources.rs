@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jobspec::yaml::{Decode, Entries, Reader, Reserved};
+use jobspec::yaml::{Decode, Entries, Reader};
 
 use super::origin::{ArgOrigins, Origin, Overridden, Setting};
 
@@ -27,9 +27,9 @@ impl<'a, 'r> Sources<'a, 'r> {
         Self { reader, path, origins, root, sections: BTreeMap::new(), overridden: Vec::new() }
     }
 
-    pub fn add_section(&mut self, name: &'static str, keys: &[&str], reserved: &[Reserved]) {
+    pub fn add_section(&mut self, name: &'static str, keys: &[&str]) {
         if let Some(node) = self.root.as_ref().and_then(|root| root.get(name)) {
-            self.sections.insert(name, Entries::with_reserved(self.reader, node, name, keys, reserved));
+            self.sections.insert(name, Entries::new(self.reader, node, name, keys));
         }
     }
 

@@ -37,7 +37,6 @@ snapshots: {to: /var/backups/minijob, every: 1h, keep: 48}
 const SERVER_TAIL: &str = "\
 # name: s1                          defaults to the host name
 # advertise: 10.0.0.1:4650          the address for other hosts; defaults to the listen address
-# node_timeout: 4s                  time without a heartbeat before a node is considered lost
 ";
 
 const AGENT_HEAD: &str = "\
@@ -152,7 +151,7 @@ mod tests {
                     .map(|line| format!("{}\n", line.split("   ").next().unwrap_or_default()))
                     .collect();
                 crate::config::testing::check(daemon, &examples);
-                assert!(examples.lines().count() >= 3, "{examples}");
+                assert!(examples.lines().count() >= 2, "{examples}");
             }
         }
     }

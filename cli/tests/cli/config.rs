@@ -70,15 +70,13 @@ log_json: false                          # default
 fn server_print_config_shows_values_and_sources() {
     let sandbox = Sandbox::new();
     let file = sandbox.file("server.yml", "name: s1\ndata_dir: /data/server\nraft: {heartbeat: 100ms}\n");
-    let env = [("MINIJOB_CONFIG", file.as_str()), ("MINIJOB_NODE_TIMEOUT", "6s")];
+    let env = [("MINIJOB_CONFIG", file.as_str()), ("MINIJOB_ADVERTISE", "s1")];
     let output = run_with_env(&sandbox, &env, &["server", "--print-config", "--listen", "10.0.0.1:4650"]);
     let expected = "\
 name: s1                          # server.yml:1
 data_dir: /data/server            # server.yml:2
 listen: 10.0.0.1:4650             # --listen
-# advertise: not set              # default
-# heartbeat: not set              # default
-node_timeout: 6s                  # MINIJOB_NODE_TIMEOUT
+advertise: s1                     # MINIJOB_ADVERTISE
 raft:
   heartbeat: 100ms                # server.yml:3
   election_timeout: 600ms..900ms  # default

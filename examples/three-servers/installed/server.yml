@@ -8,4 +8,3 @@ bootstrap_expect: 3
 key_file: /etc/minijob/cluster.key
 # name: s1                          defaults to the host name
 # advertise: 10.0.0.1:4650          the address for other hosts; defaults to the listen address
-# node_timeout: 4s                  time without a heartbeat before a node is considered lost

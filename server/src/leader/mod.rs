@@ -11,5 +11,5 @@ mod liveness;
 mod scheduler_loop;
 mod watchdog;
 
-pub use epoch::{LeaderContext, Overrides, run};
+pub use epoch::{LeaderContext, run};
 pub use scheduler_loop::JOBS_PER_DECISION;

@@ -20,7 +20,7 @@ use crate::api;
 use crate::backup::scheduled::{self, ScheduledBackups};
 use crate::cluster::Cluster;
 use crate::identity::{self, Identity};
-use crate::leader::{self, LeaderContext, Overrides};
+use crate::leader::{self, LeaderContext};
 use crate::membership::certificates::{self, Certificates};
 use crate::membership::{self, Membership};
 use crate::metrics::Metrics;
@@ -38,8 +38,6 @@ pub struct Config {
     /// The address to advertise to other members. Defaults to the listen address.
     pub advertise: Option<String>,
     pub timings: Timings,
-    /// Cluster settings to apply when this server becomes the leader.
-    pub overrides: Overrides,
     /// The cluster key. With a key, the server accepts only TLS. Without one, it cannot connect to other
     /// servers.
     pub key: Option<ClusterKey>,
@@ -67,7 +65,6 @@ impl Config {
             listener,
             advertise: None,
             timings: Timings::default(),
-            overrides: Overrides::default(),
             key: None,
             old_key: None,
             tls_cert: None,
@@ -143,7 +140,7 @@ pub struct Handle {
 /// election.
 pub async fn start(config: Config) -> Result<Handle, StartError> {
     let Config { data_dir, name, listener, advertise, timings, tls_cert, .. } = config;
-    let Config { overrides, key, old_key, join, expect, snapshots, .. } = config;
+    let Config { key, old_key, join, expect, snapshots, .. } = config;
     let is_multi_server = !join.is_empty() || expect > 1;
     check_preconditions(&data_dir, is_multi_server, key.as_ref())?;
     let (listener, addr) = into_async_listener(listener).map_err(StartError::Listen)?;
@@ -178,7 +175,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let leader = {
         let (cluster, membership) = (cluster.clone(), certificates.is_some().then(|| membership.clone()));
         let monitored = hub.monitored().clone();
-        LeaderContext { cluster, membership, leases, monitored, overrides, alerts }
+        LeaderContext { cluster, membership, leases, monitored, alerts }
     };
     tasks.spawn(leader::run(leader, cluster.leadership(), stop.clone()));
     spawn_background_tasks((&tasks, &stop), &cluster, &hub, &membership, &certificates, &snapshots);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, NodeId, ServerId, random_u64};
 use proto::model::{AllocState, AllocStatus, Job, Liveness};
-use server_core::state::{Alloc, Kind, LivenessChange, Outcome, State};
+use server_core::state::{Alloc, Kind, LivenessChange, Outcome, Settings, State};
 use tempfile::TempDir;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -17,7 +17,7 @@ use crate::api::handlers::Caller;
 use crate::api::{Context, Forwarder, Logins, Token};
 use crate::cluster::Cluster;
 use crate::identity::Member;
-use crate::leader::{self, LeaderContext, Overrides};
+use crate::leader::{self, LeaderContext};
 use crate::metrics::Metrics;
 use crate::raft::{self, PlainDialer};
 use crate::sessions::{Hub, LeaseTable};
@@ -41,6 +41,10 @@ impl LiveCluster {
         let epoch =
             timeout(TIMEOUT, epochs.wait_for(Option::is_some)).await.expect("a leader epoch starts in time");
         epoch.expect("a cluster");
+
+        // These tests have no agents to renew leases, so use a long timeout.
+        let settings = Settings { node_timeout: Duration::from_secs(3600), ..Settings::default() };
+        live.propose(Kind::PutSettings(settings)).await;
         live
     }
 
@@ -62,19 +66,10 @@ impl LiveCluster {
             Hub::new(cluster.clone(), leases.clone(), crate::secrets::SecretStore::new(None, dir.path()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
         if lead {
-            // These tests have no agents to renew leases, so use a long timeout.
-            let overrides =
-                Overrides { node_timeout: Some(Duration::from_secs(3600)), ..Overrides::default() };
             let monitored = crate::sessions::ExternalServiceReports::default();
             let alerts = crate::alerts::Alerting::standalone(cluster.clone());
-            let context = LeaderContext {
-                cluster: cluster.clone(),
-                membership: None,
-                leases,
-                monitored,
-                overrides,
-                alerts,
-            };
+            let context =
+                LeaderContext { cluster: cluster.clone(), membership: None, leases, monitored, alerts };
             tokio::spawn(leader::run(context, cluster.leadership(), stop.clone()));
         }
         Self { cluster, hub, _guard: stop.clone().drop_guard(), stop, dir }

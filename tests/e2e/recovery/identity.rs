@@ -103,7 +103,7 @@ fn clone_is_refused_until_it_gets_its_own_identity() {
     drop(clone);
     cluster.kill_agent(0);
     cluster.kill_server(Signal::SIGKILL);
-    cluster.start_server_with(&[("MINIJOB_NODE_TIMEOUT", "60s")]);
+    cluster.start_server();
     let clone = Running::agent(&cluster, &dir, "n0");
     clone.wait_for_log("was refused");
     cluster.start_agent(0);
@@ -175,7 +175,7 @@ fn clone_waits_for_the_fence(has_record: bool) {
     // The wait outlasts a restart of the clone and a new leader.
     drop(clone);
     cluster.kill_server(Signal::SIGKILL);
-    cluster.start_server_with(&[("MINIJOB_NODE_TIMEOUT", "60s")]);
+    cluster.start_server();
     let _clone = Running::agent(&cluster, &dir, "n0");
     wait_for_starts(2);
     cluster.wait_job("web", "the job is healthy", |status| status["healthy"] == 1);
@@ -233,7 +233,7 @@ fn changed_identity_starts_nothing_until_the_servers_confirm_it() {
         std::thread::sleep(Duration::from_secs(1));
         assert_eq!(starts(), 1);
     }
-    cluster.start_server_with(&[("MINIJOB_NODE_TIMEOUT", "60s")]);
+    cluster.start_server();
     let _agent = Running::agent(&cluster, &cluster.agent_dir(0), "renamed");
     until(
         DEFAULT_TIMEOUT,

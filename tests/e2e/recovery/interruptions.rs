@@ -93,7 +93,7 @@ fn services_return_in_order_after_a_reboot_with_one_notification() {
         cluster.kill_node(0);
         std::fs::remove_file(notes.path("ready")).expect("the database was ready");
         change_boot_id(cluster.dir());
-        cluster.start_server_with(&[("MINIJOB_NODE_TIMEOUT", "60s")]);
+        cluster.start_server();
         cluster.start_agent(0);
         expect_recovery(&cluster, &hook, "the node rebooted", "node n0 rebooted");
     });

@@ -33,7 +33,8 @@ const PAGES: &str = "/ui /ui/jobs /ui/nodes /ui/nodes/n0 /ui/alerts /ui/cluster 
 
 #[test]
 fn secret_value_is_in_no_output_and_no_file() {
-    let mut cluster = Cluster::start_with(0, &[("MINIJOB_NODE_TIMEOUT", "60s"), ("RUST_LOG", LOG_LEVEL)]);
+    let mut cluster = Cluster::start_with(0, &[("RUST_LOG", LOG_LEVEL)]);
+    cluster.set_long_timeout();
     cluster.add_agent_with(&["--log-level", LOG_LEVEL]);
     cluster.wait_for_nodes(1);
     let hook = Webhook::start();

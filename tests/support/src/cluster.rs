@@ -38,7 +38,15 @@ impl Cluster {
     /// marked as lost.
     #[must_use]
     pub fn start_with_long_timeout(agents: usize) -> Self {
-        Self::start_with(agents, &[("MINIJOB_NODE_TIMEOUT", "60s")])
+        let cluster = Self::start(0);
+        cluster.set_long_timeout();
+        cluster.with_agents(agents)
+    }
+
+    /// Sets the node timeout to one minute.
+    pub fn set_long_timeout(&self) {
+        let output = self.run(&["operator", "settings", "set", "node_timeout=60s"]);
+        assert_eq!(output.code, 0, "{output:?}");
     }
 
     /// Like `start`, with extra environment variables for the server.
@@ -50,11 +58,15 @@ impl Cluster {
             .expect("set permissions");
         let mut cluster = Self { dir, server: None, agents: Vec::new(), addr: "127.0.0.1:0".into() };
         cluster.start_server_with(env);
+        cluster.with_agents(agents)
+    }
+
+    fn with_agents(mut self, agents: usize) -> Self {
         for _ in 0..agents {
-            cluster.add_agent();
+            self.add_agent();
         }
-        cluster.wait_for_nodes(agents);
-        cluster
+        self.wait_for_nodes(agents);
+        self
     }
 
     #[must_use]

@@ -24,10 +24,7 @@ const KEYS: &[&str] = &[
     "data_dir",
     "listen",
     "advertise",
-    "heartbeat",
-    "node_timeout",
     "raft",
-    "limits",
     "log_level",
     "log_json",
     "join",
@@ -42,17 +39,6 @@ const RESERVED: &[Reserved] = &[Reserved {
     value: None,
     hint: "failure domains apply to nodes: set `failure_domain` in agent.yml",
 }];
-
-const RESERVED_RAFT: &[Reserved] = &[Reserved {
-    name: "snapshot_every",
-    value: None,
-    hint: "a snapshot is taken whenever the log has grown by 8 MiB",
-}];
-
-const LIMITS: &[Reserved] = &[
-    Reserved { name: "job_file", value: Some("1MiB"), hint: "this limit is fixed" },
-    Reserved { name: "allocations_per_group", value: Some("10000"), hint: "this limit is fixed" },
-];
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(skip)]
@@ -69,12 +55,6 @@ pub struct Flags {
     /// Address at which other servers and agents reach this server [default: the listen address]
     #[arg(long, env = "MINIJOB_ADVERTISE", value_name = "ADDR", hide_env_values = true)]
     pub advertise: Option<String>,
-    /// Interval between agent heartbeats [default: 1s in a new cluster]
-    #[arg(long, env = "MINIJOB_HEARTBEAT", value_name = "TIME", value_parser = values::parse_positive_duration, hide_env_values = true)]
-    pub heartbeat: Option<Duration>,
-    /// Time without a heartbeat after which a node is considered lost [default: 4s in a new cluster]
-    #[arg(long, env = "MINIJOB_NODE_TIMEOUT", value_name = "TIME", value_parser = values::parse_positive_duration, hide_env_values = true)]
-    pub node_timeout: Option<Duration>,
     /// Interval between the Raft leader's heartbeats [default: 200ms]
     #[arg(long, env = "MINIJOB_RAFT_HEARTBEAT", value_name = "TIME", value_parser = values::parse_positive_duration, hide_env_values = true)]
     pub raft_heartbeat: Option<Duration>,
@@ -124,10 +104,6 @@ pub struct Config {
     pub listen: Setting<SocketAddr>,
     /// The address at which others reach this server. `None` means the listen address.
     pub advertise: Setting<Option<String>>,
-    /// Interval between agent heartbeats. `None` keeps the cluster's current value.
-    pub heartbeat: Setting<Option<Duration>>,
-    /// Duration of a node's lease. `None` keeps the cluster's current value.
-    pub node_timeout: Setting<Option<Duration>>,
     pub raft_heartbeat: Setting<Duration>,
     pub raft_election_timeout: Setting<DurationRange>,
     /// The servers to join, which may include this server.
@@ -187,9 +163,8 @@ const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net
 fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>, flags: &Flags) -> Config {
     let root = root.map(|root| Entries::with_reserved(reader, root, "server.yml", KEYS, RESERVED));
     let mut from = Sources::new(reader, path, root, &flags.origins);
-    from.add_section("raft", &["heartbeat", "election_timeout"], RESERVED_RAFT);
-    from.add_section("limits", &[], LIMITS);
-    from.add_section("snapshots", &["to", "every", "keep"], &[]);
+    from.add_section("raft", &["heartbeat", "election_timeout"]);
+    from.add_section("snapshots", &["to", "every", "keep"]);
     let duration: Decode<_> = |reader, node, key| reader.duration(node, key, Duration::from_millis(1));
     let range: Decode<_> = |reader, node, key| reader.parse(node, key, values::parse_duration_range);
     let expect: Decode<_> = |reader, node, key| reader.parse(node, key, parse_bootstrap_expect);
@@ -203,8 +178,6 @@ fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>, flags: &Flag
         data_dir: from.get("data_dir", flags.data_dir.clone(), values::path, data_dir),
         listen: from.get("listen", flags.listen, values::socket, DEFAULT_LISTEN),
         advertise: from.optional("advertise", &flags.advertise, values::text),
-        heartbeat: from.optional("heartbeat", &flags.heartbeat, duration),
-        node_timeout: from.optional("node_timeout", &flags.node_timeout, duration),
         raft_heartbeat: from.get("raft.heartbeat", flags.raft_heartbeat, duration, timings.heartbeat),
         raft_election_timeout: from.get("raft.election_timeout", flags.raft_election_timeout, range, timeout),
         join: from.get("join", None, values::join_servers, Vec::new()),
@@ -323,17 +296,7 @@ impl Config {
             let hint = "set it to at least 1s, preferably minutes or hours";
             return Err(Error::invalid(message).hint(hint));
         }
-        let heartbeat = self.heartbeat.value.unwrap_or(Duration::from_secs(1));
-        match self.node_timeout.value {
-            Some(timeout) if timeout < heartbeat * 2 => {
-                let (heartbeat, timeout) = (show_duration(heartbeat), show_duration(timeout));
-                let message = format!(
-                    "node_timeout is {timeout} and a heartbeat comes every {heartbeat}: every node would be lost"
-                );
-                Err(Error::invalid(message).hint("set node_timeout to at least twice the heartbeat interval"))
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Returns the effective value and origin of every key.
@@ -341,14 +304,11 @@ impl Config {
     pub fn entries(&self) -> Vec<Entry> {
         let range =
             |it: &DurationRange| Some(format!("{}..{}", show_duration(it.min), show_duration(it.max)));
-        let optional = |duration: &Option<Duration>| duration.map(show_duration);
         vec![
             Entry::new("name", &self.name, entry::shown),
             Entry::new("data_dir", &self.data_dir, |path| Some(entry::path(path))),
             Entry::new("listen", &self.listen, entry::shown),
             Entry::new("advertise", &self.advertise, |address| address.as_deref().map(entry::scalar)),
-            Entry::new("heartbeat", &self.heartbeat, optional),
-            Entry::new("node_timeout", &self.node_timeout, optional),
             Entry::new("raft.heartbeat", &self.raft_heartbeat, |heartbeat| Some(show_duration(*heartbeat))),
             Entry::new("raft.election_timeout", &self.raft_election_timeout, range),
             Entry::new("join", &self.join, |join| {

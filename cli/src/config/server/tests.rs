@@ -15,8 +15,8 @@ fn an_empty_file_is_all_defaults() {
 
 #[test]
 fn printed_config_round_trips() {
-    let text = "name: s1\ndata_dir: /data\nlisten: 10.0.0.1:4650\nadvertise: h:1\nheartbeat: 500ms\nnode_timeout: 4s\n\
-                raft: {heartbeat: 100ms, election_timeout: 500ms..1s}\njoin: [a, b:1]\nbootstrap_expect: 3\nkey_file: /k\ntls_cert: /c\ntls_key: /d\nsnapshots: {to: /b, every: 5m, keep: 7}\nlimits: {job_file: 1MiB}\nlog_level: debug\nlog_json: true\n";
+    let text = "name: s1\ndata_dir: /data\nlisten: 10.0.0.1:4650\nadvertise: h:1\n\
+                raft: {heartbeat: 100ms, election_timeout: 500ms..1s}\njoin: [a, b:1]\nbootstrap_expect: 3\nkey_file: /k\ntls_cert: /c\ntls_key: /d\nsnapshots: {to: /b, every: 5m, keep: 7}\nlog_level: debug\nlog_json: true\n";
     let config = load_text(text, &[]).expect("valid");
     let again = load_text(&config::render(&config.entries()), &[]).expect("valid");
     assert!(config::changes(&config.entries(), &again.entries()).is_empty(), "{again:?}");
@@ -39,20 +39,17 @@ fn unknown_key_is_reported_with_position_and_suggestion() {
 
 #[test]
 fn unsupported_keys_are_rejected_unless_empty_or_default() {
-    for text in ["failure_domain: r1", "raft: {snapshot_every: 1h}", "limits: {job_file: 2MiB}"] {
-        let error = load_text(text, &[]).expect_err(text);
-        assert!(error.details[0].contains("is not supported yet"), "{error:?}");
-    }
+    let error = load_text("failure_domain: r1", &[]).expect_err("a key of the agent");
+    assert!(error.details[0].contains("is not supported yet"), "{error:?}");
+
     load_text("bootstrap_expect: 1\njoin: []\nkey_file:\n", &[])
         .expect("empty and default values are accepted");
 }
 
 #[test]
 fn unitless_durations_and_inconsistent_timeouts_are_rejected() {
-    let error = load_text("node_timeout: 4\n", &[]).expect_err("no unit");
+    let error = load_text("raft: {heartbeat: 4}\n", &[]).expect_err("no unit");
     assert!(error.details[0].contains("did you mean `4s`?"), "{error:?}");
-    let error = load_text("node_timeout: 1s\n", &[]).expect_err("too short");
-    assert!(error.message.contains("every node would be lost"), "{error:?}");
     assert!(load_text("raft: {heartbeat: 1s}\n", &[]).is_err());
 }
 

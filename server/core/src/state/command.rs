@@ -248,6 +248,7 @@ pub enum Kind {
     PutHealth {
         healthy: Vec<AllocId>,
     },
+    /// Replaces all settings without checking their ranges. Tests and simulations use it to reach limits quickly.
     PutSettings(Settings),
     /// Changes the listed settings and keeps all others.
     SetSettings(Vec<SettingChange>),

@@ -6,7 +6,7 @@ use proto::ids::{ClusterEpoch, LeaderEpoch, random_u64};
 use server_core::controllers::{
     AllocHealthController, DrainController, GcController, MassLossController, ScheduleController,
 };
-use server_core::state::{Kind, Settings};
+use server_core::state::Kind;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -32,16 +32,7 @@ pub struct LeaderContext {
     pub leases: LeaseTable,
     /// The external services and node conditions that agents report.
     pub monitored: ExternalServiceReports,
-    /// Settings to apply at the start of each leader epoch.
-    pub overrides: Overrides,
     pub alerts: Alerting,
-}
-
-/// Cluster settings that a server applies when it becomes the leader. `None` leaves a setting unchanged.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Overrides {
-    pub heartbeat: Option<Duration>,
-    pub node_timeout: Option<Duration>,
 }
 
 /// Runs the leader loops whenever this server is the Raft leader, until `stop` is canceled. All loops have
@@ -142,8 +133,7 @@ fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()
     loops
 }
 
-/// Starts a leader epoch and applies the settings overrides. Returns `None` if a proposal fails or another
-/// server's epoch followed.
+/// Starts a leader epoch. Returns `None` if the proposal fails or another server's epoch followed.
 async fn begin(context: &LeaderContext) -> Option<LeaderEpoch> {
     let cluster = &context.cluster;
     cluster.clock().lead(cluster.command_time().await);
@@ -160,13 +150,7 @@ async fn begin(context: &LeaderContext) -> Option<LeaderEpoch> {
         tracing::debug!(%error, "cannot start a leader epoch");
         return None;
     }
-    let settings = context.overrides.apply_to(cluster.snapshot().settings.clone());
-    if settings != cluster.snapshot().settings
-        && let Err(error) = cluster.propose(Kind::PutSettings(settings)).await
-    {
-        tracing::debug!(%error, "cannot apply the settings overrides");
-        return None;
-    }
+
     // Another epoch may have followed: another server's, or one of ours whose outcome was unknown.
     let record = cluster.snapshot().leader_epoch?;
     (record.server == member.server && record.boot_nonce == member.boot_nonce).then_some(record.epoch)
@@ -177,16 +161,6 @@ async fn epoch_superseded(cluster: &Cluster, leader_epoch: LeaderEpoch) {
     while cluster.snapshot().leader_epoch.is_some_and(|record| record.epoch == leader_epoch) {
         if revisions.changed().await.is_err() {
             return;
-        }
-    }
-}
-
-impl Overrides {
-    fn apply_to(self, settings: Settings) -> Settings {
-        Settings {
-            heartbeat: self.heartbeat.unwrap_or(settings.heartbeat),
-            node_timeout: self.node_timeout.unwrap_or(settings.node_timeout),
-            ..settings
         }
     }
 }

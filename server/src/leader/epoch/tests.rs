@@ -39,11 +39,9 @@ async fn losing_leadership_stops_loops_and_regaining_starts_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = cluster(dir.path()).await;
     let leases = LeaseTable::default();
-    let overrides = Overrides { heartbeat: None, node_timeout: Some(Duration::from_secs(9)) };
     let monitored = crate::sessions::ExternalServiceReports::default();
     let alerts = Alerting::standalone(cluster.clone());
-    let context =
-        LeaderContext { cluster: cluster.clone(), membership: None, leases, monitored, overrides, alerts };
+    let context = LeaderContext { cluster: cluster.clone(), membership: None, leases, monitored, alerts };
     let (leadership_tx, leadership) = watch::channel(leading(1, false));
     let stop = CancellationToken::new();
     let running = tokio::spawn(run(context, leadership, stop.clone()));
@@ -52,7 +50,6 @@ async fn losing_leadership_stops_loops_and_regaining_starts_new_epoch() {
     leadership_tx.send_replace(leading(1, true));
     let first = wait_for_epoch(&cluster, "the first epoch", |leader_epoch| leader_epoch.is_some()).await;
     assert_eq!(cluster.leader_epoch(), first);
-    assert_eq!(cluster.snapshot().settings.node_timeout, Duration::from_secs(9));
     let (job, revision) = (JobKey::new("default", "none"), cluster.snapshot().revision);
     assert!(cluster.wait_until_evaluated(&job, revision, TIMEOUT).await.is_some(), "the scheduler runs");
 
@@ -88,7 +85,6 @@ async fn epoch_of_another_server_ends_ours() {
         membership: None,
         leases: LeaseTable::default(),
         monitored: crate::sessions::ExternalServiceReports::default(),
-        overrides: Overrides::default(),
         alerts: Alerting::standalone(cluster.clone()),
     };
     let stop = CancellationToken::new();

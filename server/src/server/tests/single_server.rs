@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::ids::{JobKey, NodeId, RequestId, Revision, random_request_id};
 use proto::model::{AllocState, Liveness};
 use proto::wire::v1::{self, agent_message, server_message};
-use server_core::state::{Kind, Outcome, Plan, State};
+use server_core::state::{Kind, Outcome, Plan, Settings, State};
 use server_core::testing::{job, node_identity};
 
 use super::*;
@@ -27,16 +27,20 @@ impl PlainServer {
 
     async fn with_node_timeout(node_timeout: Duration) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let fixture = Self { server: serve_at(dir.path(), node_timeout).await, dir };
+        let fixture = Self { server: serve_at(dir.path()).await, dir };
         // Wait for the first command, so that it does not interleave with those of the test.
         fixture.until("the server is the leader", |state| state.leader_epoch.is_some()).await;
+
+        let settings =
+            Settings { heartbeat: Duration::from_millis(100), node_timeout, ..Settings::default() };
+        fixture.server.cluster().propose(Kind::PutSettings(settings)).await.unwrap();
         fixture
     }
 
     async fn restart(self) -> Self {
         let Self { dir, server } = self;
         server.stop().await;
-        let server = serve_at(dir.path(), NODE_TIMEOUT).await;
+        let server = serve_at(dir.path()).await;
         Self { dir, server }
     }
 
@@ -84,12 +88,11 @@ impl PlainServer {
     }
 }
 
-async fn serve_at(dir: &std::path::Path, node_timeout: Duration) -> Handle {
+async fn serve_at(dir: &std::path::Path) -> Handle {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let millis = Duration::from_millis;
     let timings = Timings { heartbeat: millis(50), election_min: millis(150), election_max: millis(300) };
-    let overrides = Overrides { heartbeat: Some(millis(100)), node_timeout: Some(node_timeout) };
-    let config = Config { timings, overrides, ..Config::new(dir, "s1", listener) };
+    let config = Config { timings, ..Config::new(dir, "s1", listener) };
     let server = start(config).await.expect("the server starts");
     let mut epochs = server.cluster().leader_epochs();
     let leads = tokio::time::timeout(TIMEOUT, epochs.wait_for(Option::is_some));
