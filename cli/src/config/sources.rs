@@ -29,7 +29,7 @@ impl<'a, 'r> Sources<'a, 'r> {
 
     pub fn add_section(&mut self, name: &'static str, keys: &[&str]) {
         if let Some(node) = self.root.as_ref().and_then(|root| root.get(name)) {
-            self.sections.insert(name, Entries::new(self.reader, node, name, keys));
+            self.sections.insert(name, Entries::read(self.reader, node, name, keys));
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::artifacts::Limits;
 use client::drivers::docker;
-use jobspec::yaml::{Decode, Entries, Node, Reader, Reserved};
+use jobspec::yaml::{Decode, Entries, Node, Reader};
 use proto::catalog::DEFAULT_TUNNEL_PORT;
 
 use super::{Config, Flags};
@@ -51,15 +51,10 @@ const KEYS: &[&str] = &[
     "log_level",
     "log_json",
 ];
-const RESERVED: &[Reserved] = &[Reserved {
-    name: "namespaces",
-    value: None,
-    hint: "every node accepts allocations from all namespaces",
-}];
 
 /// Decodes agent.yml and applies the flags, except `--servers` and `--token`. Errors are collected in `reader`.
 pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>, flags: &Flags) -> Config {
-    let root = root.map(|root| Entries::with_reserved(reader, root, "agent.yml", KEYS, RESERVED));
+    let root = root.map(|root| Entries::read(reader, root, "agent.yml", KEYS));
     let mut from = Sources::new(reader, path, root, &flags.origins);
     let drain: Decode<_> = |reader, node, key| reader.duration(node, key, MIN_DRAIN_TIMEOUT);
     Config {

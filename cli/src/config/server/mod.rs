@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use jobspec::yaml::{Decode, Entries, Node, Reader, Reserved};
+use jobspec::yaml::{Decode, Entries, Node, Reader};
 use pki::tls::OperatorCertificate;
 use proto::error::Error;
 use proto::units::show_duration;
@@ -34,11 +34,6 @@ const KEYS: &[&str] = &[
     "tls_key",
     "snapshots",
 ];
-const RESERVED: &[Reserved] = &[Reserved {
-    name: "failure_domain",
-    value: None,
-    hint: "failure domains apply to nodes: set `failure_domain` in agent.yml",
-}];
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(skip)]
@@ -161,7 +156,7 @@ const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net
 
 /// Decodes server.yml and applies the flags, except `--join`. Errors are collected in `reader`.
 fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>, flags: &Flags) -> Config {
-    let root = root.map(|root| Entries::with_reserved(reader, root, "server.yml", KEYS, RESERVED));
+    let root = root.map(|root| Entries::read(reader, root, "server.yml", KEYS));
     let mut from = Sources::new(reader, path, root, &flags.origins);
     from.add_section("raft", &["heartbeat", "election_timeout"]);
     from.add_section("snapshots", &["to", "every", "keep"]);

@@ -38,10 +38,7 @@ fn unknown_key_is_reported_with_position_and_suggestion() {
 }
 
 #[test]
-fn unsupported_keys_are_rejected_unless_empty_or_default() {
-    let error = load_text("failure_domain: r1", &[]).expect_err("a key of the agent");
-    assert!(error.details[0].contains("is not supported yet"), "{error:?}");
-
+fn empty_and_default_values_are_accepted() {
     load_text("bootstrap_expect: 1\njoin: []\nkey_file:\n", &[])
         .expect("empty and default values are accepted");
 }

@@ -3,20 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Mark, Node, Reader, Value, did_you_mean, list_items, pairs, quote};
+use super::{Mark, Node, Reader, did_you_mean, list_items, pairs, quote};
 
 /// Decodes the value of the named key. An invalid value is reported to the reader and yields `None`.
 pub type Decode<T> = fn(&mut Reader<'_>, &Node, &str) -> Option<T>;
 
 type Parse<T> = fn(&str) -> Result<T, String>;
-
-/// A key that is known but not supported.
-pub struct Reserved {
-    pub name: &'static str,
-    /// The only value that is accepted, besides an empty one.
-    pub value: Option<&'static str>,
-    pub hint: &'static str,
-}
 
 /// The allowed entries of a mapping. A null value counts as missing.
 pub struct Entries<'n> {
@@ -28,29 +20,12 @@ pub struct Entries<'n> {
 impl<'n> Entries<'n> {
     /// Decodes a mapping and reports unknown keys. `label` names the mapping in error messages.
     pub fn read(reader: &mut Reader<'_>, node: &'n Node, label: &'n str, keys: &[&str]) -> Self {
-        Self::with_reserved(reader, node, label, keys, &[])
-    }
-
-    pub fn with_reserved(
-        reader: &mut Reader<'_>,
-        node: &'n Node,
-        label: &'n str,
-        keys: &[&str],
-        reserved: &[Reserved],
-    ) -> Self {
         let (entries, unknown) = Self::split(reader, node, label, keys, "");
-        for (key, value) in unknown {
+        for (key, _) in unknown {
             let name = key.as_text().unwrap_or_default();
-            if let Some(reserved) = reserved.iter().find(|it| it.name == name) {
-                if !is_empty_or(value, reserved.value) {
-                    reader.error(key.at, format!("`{name}` is not supported yet"), reserved.hint);
-                }
-            } else {
-                let near =
-                    reader.nearest(name, keys.iter().copied().chain(reserved.iter().map(|it| it.name)));
-                let hint = near.map_or_else(|| format!("valid keys: {}", keys.join(", ")), did_you_mean);
-                reader.error(key.at, format!("unknown key {}", quote(name)), hint);
-            }
+            let near = reader.nearest(name, keys.iter().copied());
+            let hint = near.map_or_else(|| format!("valid keys: {}", keys.join(", ")), did_you_mean);
+            reader.error(key.at, format!("unknown key {}", quote(name)), hint);
         }
         entries
     }
@@ -129,14 +104,5 @@ impl<'n> Entries<'n> {
     pub fn parse_list<T>(&self, reader: &mut Reader<'_>, key: &str, parse: Parse<T>) -> Option<Vec<T>> {
         let items = list_items(reader, self.get(key)?, key)?;
         items.into_iter().map(|item| reader.parse(item, key, parse)).collect()
-    }
-}
-
-fn is_empty_or(value: &Node, accepted: Option<&str>) -> bool {
-    match &value.value {
-        Value::Null => true,
-        Value::Text { text, .. } => Some(text.as_str()) == accepted,
-        Value::List(items) => items.is_empty(),
-        Value::Map(pairs) => pairs.is_empty(),
     }
 }

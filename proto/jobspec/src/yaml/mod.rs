@@ -10,7 +10,7 @@ mod syntax;
 mod tree;
 
 pub use diagnostic::{Diagnostic, Diagnostics, ERRORS_PER_FILE};
-pub use entries::{Decode, Entries, Reserved};
+pub use entries::{Decode, Entries};
 pub use inputs::{Assignment, FileSource, Inputs, PathKind};
 pub(crate) use reader::one_of;
 pub use reader::{Reader, describe_node, did_you_mean, list_items, nearest, pairs, quote};
