@@ -55,12 +55,6 @@ pub struct Args {
     /// Number of allocations
     #[arg(long, value_name = "N")]
     pub count: Option<u32>,
-    /// Not supported yet
-    #[arg(long, hide = true, num_args = 0..=1, value_name = "CHECK")]
-    pub check: Option<Option<String>>,
-    /// Not supported yet
-    #[arg(long, hide = true, num_args = 0..=1, value_name = "NAME")]
-    pub service: Option<Option<String>>,
     /// Program and arguments to run instead of job files
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<String>,
@@ -79,7 +73,7 @@ impl Args {
     /// up as the task's user, whose access may differ from this user's.
     ///
     /// # Errors
-    /// `Kind::Invalid` if the job is invalid or a flag is not supported yet.
+    /// `Kind::Invalid` if the job is invalid.
     pub fn job(
         &self,
         reading: &ReadOptions,
@@ -87,7 +81,6 @@ impl Args {
         default_workdir: Option<&Path>,
         verb: &str,
     ) -> Result<Option<Job>, Error> {
-        self.reject_unsupported_flags()?;
         let Some((program, args)) = self.command.split_first() else { return Ok(None) };
 
         let cwd = std::env::current_dir()
@@ -124,15 +117,6 @@ impl Args {
             group.services.push(Service { port: port.clone(), checks, ..Service::new(name) });
         }
         validate(&job)
-    }
-
-    fn reject_unsupported_flags(&self) -> Result<(), Error> {
-        for (flag, value) in [("--check", &self.check), ("--service", &self.service)] {
-            if value.is_some() {
-                return Err(Error::invalid(format!("{flag} is not supported yet")).hint("remove the flag"));
-            }
-        }
-        Ok(())
     }
 
     fn task(
@@ -398,13 +382,9 @@ mod tests {
     }
 
     #[test]
-    fn invalid_and_unsupported_flags_are_rejected() {
+    fn invalid_flags_are_rejected() {
         let message = |given: &[&str]| job(given).expect_err("refused").message;
         assert_eq!(message(&["--", "/"]), "cannot derive a job name from ``");
-        for flag in ["--check", "--service"] {
-            let expected = format!("{flag} is not supported yet");
-            assert_eq!(message(&[flag, "x", "--", "sh"]), expected);
-        }
         let error = job(&["--", "sh", "-c", "${port.nope}"]).expect_err("no such port");
         assert!(error.details[0].contains("${port.nope}"), "{error:?}");
         for invalid in
