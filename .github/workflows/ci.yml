@@ -20,6 +20,13 @@ jobs:
       - uses: actions/checkout@v4
       - run: .ci/in-debian .ci/run
 
+  slow:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: .ci/in-debian tests/run --long slow
+
   oldest-rust:
     runs-on: ubuntu-24.04
     steps:
@@ -70,7 +77,7 @@ jobs:
 
   release:
     if: github.ref_type == 'tag'
-    needs: [gate, oldest-rust, macos, long]
+    needs: [gate, slow, oldest-rust, macos, long]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
