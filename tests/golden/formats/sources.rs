@@ -64,7 +64,10 @@ fn executor_messages_and_journal_are_frozen() {
 #[test]
 fn volume_transfers_and_driver_files_are_frozen() {
     let is_encoded = |line: &str| line.starts_with("#[derive(") && line.contains("Serialize");
-    assert_frozen("agent", &members(&code(&["client/src/volumes", "client/src/drivers"]), is_encoded));
+    assert_frozen(
+        "agent",
+        &members(&code(&["client/src/volumes", "client/src/drivers", "proto/images/src"]), is_encoded),
+    );
 }
 
 /// By these names, a release finds the containers, cgroups, firewall rules, registrations and peers of another one.

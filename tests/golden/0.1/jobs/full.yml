@@ -5,7 +5,6 @@ priority: 60
 colocate: false
 variables:
   level: {default: info}
-  # Override the default with `minijob run --var replicas=3 full.yml`.
   replicas: {default: 1, required: false}
 meta:
   owner: team-a
@@ -18,34 +17,36 @@ groups:
   api:
     count: ${var.replicas}
     ports:
-      # The process listens on a dynamic port, and other tasks reach it as `api:80`.
       http: {to: 80}
       admin: {static: 8099}
     routes:
       - api.example.com
-      - {host: example.com, path: /api, port: http, strip_prefix: true, allow_ips: [10.0.0.0/8], tls: auto}
+      - {host: example.com, path: /api, port: http, strip_prefix: true, allow_ips: [10.0.0.0/8], tls: auto, timeout: 2m}
       - {host: old.example.com, redirect: "https://api.example.com"}
-      # With secrets:
-      # - {host: "*.example.org", basic_auth: users, tls: {certificate: site-cert, key: site-key}}
-    # Jobs of other namespaces may connect by name only if they are listed here.
+      - host: app.example.com
+        port: http
+        sticky: true
+        compress: true
+        buffer: true
+        max_body: 20MiB
+        request_headers: {X-Debug: ""}
+        response_headers: {Strict-Transport-Security: max-age=31536000}
+        redirect: [{from: /old/(.*), to: /new/$1, permanent: true}]
+        forward_auth: {url: "http://auth:9091/verify", headers: [Remote-User]}
+      - {host: app.example.com, path: /health, exact: true, port: http, backend_tls: false}
+      - {tcp: 8000, port: http}
     allow_from: []
     private: false
     drain_timeout: 10s
     volumes:
-      # This data is disposable. Without `shared`, the allocation would be bound to its first node.
-      scratch: {path: /tmp, read_only: false, shared: true, create: false}
-      # To use a host volume from the agent's configuration:
-      # data: {host: pgdata}
+      scratch: {path: /tmp, read_only: false, shared: true, multi_writer: true, create: false}
     constraints:
       - node.os == "linux" && version(attr.kernel) >= version("3.10")
     affinities:
       - {if: 'meta.disks.contains("ssd")', weight: 20}
-    # Racks that are not listed in `targets` share the remaining percentage.
     spread:
       - {over: meta.rack, weight: 50, targets: {r1: 50%}}
     distinct: node
-    # To pin the group to one node:
-    # node: n1
     restart:
       attempts: 3
       interval: 5m
@@ -67,7 +68,6 @@ groups:
       healthy_deadline: 5m
       progress_deadline: 10m
       auto_revert: true
-      # Canaries need `order: start_first`, which a fenced group such as this one cannot use.
       canary: 0
       auto_promote: false
       on_crash: restart
@@ -76,8 +76,6 @@ groups:
       max_parallel: 1
       min_healthy_time: 5s
       healthy_deadline: 5m
-    # Stop the allocation if its node is disconnected for 10 seconds. Its replacement starts only after that.
-    # `replace: false` would wait for the node instead. `on_return: keep_original` needs a group without a fence.
     disconnect: {stop_after: 10s, replace: true, on_return: keep_replacement}
     singleton: false
     tasks:
@@ -91,10 +89,7 @@ groups:
           OWNER: ${meta.owner}
           TRY: 1
         sensitive_env: [OWNER]
-        # For example `{name: db-password, env: DB_PASSWORD}` or `{name: tls-key, file: tls.key}`.
         secrets: []
-        # For example `{url: https://example.com/app, sha256: CHECKSUM, to: bin/app, unpack: false, mode: 0755,
-        # headers: {Authorization: {secret: token, prefix: "Bearer "}}}`.
         artifacts: []
         env_files:
           - {path: /etc/default/minijob-example, on_node: true, optional: true}
@@ -103,15 +98,12 @@ groups:
             mode: 0640
             content: |
               level ${var.level}
-              # Instead of `content`, use `from: app.conf` for a local file or `base64: ...` for binary data.
         templates:
           - to: local/node.conf
             mode: 0600
-            # `on_change` also accepts `{reload: [PROGRAM, ARGS...]}`, `restart` and `none`.
             on_change: {signal: SIGHUP}
             debounce: 2s
             splay: 1s
-            # Templates can list instances with `service("NAME")`, and read Consul with `key("PATH")`.
             content: |
               node {{ node.name }}, port {{ port.http }}
         workdir: /tmp
@@ -126,6 +118,7 @@ groups:
         critical: true
         stop_signal: SIGTERM
         stop_timeout: 10s
+        before_stop: [/bin/sync]
         logs:
           max_files: 5
           max_file_size: 1MiB
@@ -146,8 +139,6 @@ groups:
         lifecycle: {hook: prestart, sidecar: true}
   worker:
     count: 1
-    # The short form `depends_on: [api]` waits until the group `api` has started.
-    # To wait for another job, write `{job: shop, group: db, condition: completed}`.
     depends_on:
       - group: api
         condition: healthy
@@ -159,12 +150,9 @@ groups:
       worker:
         command: /bin/sh
         args: [-c, 'while true; do date; sleep 10; done']
-        # To run the task as another user and group, the agent must run as root:
-        # user: nobody:nogroup
       helper:
         command: sleep
         args: [infinity]
-        # The short form is `after: [worker]`.
         after:
           - {task: worker, condition: started}
 ---
@@ -177,7 +165,6 @@ args: ["1"]
 max_run: 10m
 rerun: false
 ---
-# A container with every Docker option. Options that need root privileges or special hardware are disabled.
 name: full-container
 ports:
   web: {static: 8098, to: 80, protocol: tcp, address: 127.0.0.1}
@@ -201,8 +188,6 @@ services:
     name: pages
     task: full-container
     tags: [v1, traefik.enable=true]
-    # To give canaries other tags, if `update` has a `canary`:
-    # canary_tags: [preview]
     meta: {team: a}
     address: private
     register_in: [consul]
@@ -231,12 +216,12 @@ mounts:
   - {volume: pages, to: /srv/pages, options: [nocopy]}
 docker:
   network: bridge
-  # The short form is `networks: [front]`. With `ipv6: true`, also: `ipv6_address: fd00::10`.
   networks:
     front: {aliases: [www], ipv4_address: 172.29.0.10}
   name: full-pages
   anonymous_volumes: [/var/cache/nginx]
   ephemeral: true
+  recreate: true
   ports: [web]
   aliases: [pages.local]
   hostname: pages
@@ -245,9 +230,7 @@ docker:
   dns_search: [example.org]
   dns_options: ["ndots:1"]
   pull: missing
-  # auth: {username: ci, password: "${var.password}"}
   healthcheck: {test: [CMD, nginx, -t], interval: 10s, timeout: 5s, start_period: 5s, retries: 3}
-  # With Docker Engine 25, also: healthcheck: {start_interval: 1s}
   logging: {driver: json-file, options: {max-size: 1m}}
   init: true
   read_only: false
@@ -266,21 +249,13 @@ docker:
   labels: {owner: team-a}
   pid: none
   ipc: private
-  # cpuset: "0-1"
-  # platform: linux/amd64
-  # runtime: runc
   expose: [8080]
   domainname: example.org
-  # network_of: vpn
   uts: none
   userns_mode: none
-  # cgroup: private
-  # cgroup_parent: web.slice
   device_cgroup_rules: []
-  # gpus: all
   gpu_capabilities: []
   cpu_shares: 25
-  # memswap_limit: 1GiB
 ---
 name: full-report
 command: /bin/echo
@@ -288,12 +263,8 @@ args: ["${env.MINIJOB_PARAM_FORMAT} report for ${env.MINIJOB_SCHEDULED_AT}"]
 schedule:
   cron: ["30 2 * * mon-fri", "@monthly"]
   timezone: Europe/Berlin
-  # Instead of `cron` and `timezone`:
-  # every: 10m
   overlap: allow
   if_missed: skip
 parameters:
   format: {default: csv}
 max_concurrent_runs: 2
-# A volume of another job:
-# volumes: {data: {of: full, volume: data, restore: false}}
