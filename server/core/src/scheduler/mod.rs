@@ -164,7 +164,9 @@ fn capacity_holders(state: &State) -> Vec<&JobRecord> {
     let holds = |record: &&JobRecord| {
         record.node.is_some() || bound_slots::empty_slots(state, record).next().is_some()
     };
-    let mut holders: Vec<&JobRecord> = state.jobs.values().map(AsRef::as_ref).filter(holds).collect();
+
+    let candidates = state.job_indexes.bindable.iter().filter_map(|key| state.jobs.get(key));
+    let mut holders: Vec<&JobRecord> = candidates.map(AsRef::as_ref).filter(holds).collect();
     holders.sort_by_key(|record| record.current().job.priority);
     holders
 }

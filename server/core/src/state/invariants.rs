@@ -250,6 +250,12 @@ impl State {
         ensure(violations, is_listed == colocate && (colocate || job.node.is_none()), || {
             format!("the colocation of job {} is inconsistent", job.key)
         });
+
+        let is_bound = job.volumes.iter().any(|(group, index, _)| job.bound_node(group, index).is_some());
+        ensure(violations, !(colocate || is_bound) || self.job_indexes.bindable.contains(&*job.key), || {
+            format!("job {} is tied to a node, but missing from the index", job.key)
+        });
+
         let active = self.colocated_allocs(job).filter(|alloc| alloc.is_active());
         let nodes: BTreeSet<Option<NodeId>> =
             self.colocated_allocs(job).map(|it| Some(it.node)).chain(active.map(|_| job.node)).collect();

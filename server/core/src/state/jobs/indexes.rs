@@ -11,6 +11,8 @@ pub struct JobIndexes {
     pub system: imbl::OrdSet<JobKey>,
     /// The jobs whose current version sets `colocate`.
     pub colocated: imbl::OrdSet<JobKey>,
+    /// The jobs that may be tied to a node: the colocated ones, and those whose current version can have data.
+    pub bindable: imbl::OrdSet<JobKey>,
     /// The jobs that have a route in one of their retained versions.
     pub routed: imbl::OrdSet<JobKey>,
     /// The periodic jobs, ordered by [`Cursor::due`](crate::state::Cursor::due).

@@ -232,13 +232,19 @@ impl State {
         let versions = self.jobs.get(key).map_or(&[][..], |record| &record.versions);
         let job = versions.last().map(|current| &current.job);
         let is_system = job.is_some_and(|job| job.groups.values().any(|group| group.kind.is_per_node()));
+        let is_colocated = job.is_some_and(|job| job.colocate);
+        let can_have_data = job.is_some_and(|job| {
+            job.groups.values().any(|group| group.has_local_data() || group.keeps_anonymous_volumes())
+        });
+
         for (index, is_member) in [
             (&mut self.job_indexes.system, is_system),
             (
                 &mut self.job_indexes.routed,
                 versions.iter().any(|version| version.job.routes().next().is_some()),
             ),
-            (&mut self.job_indexes.colocated, job.is_some_and(|job| job.colocate)),
+            (&mut self.job_indexes.colocated, is_colocated),
+            (&mut self.job_indexes.bindable, is_colocated || can_have_data),
         ] {
             if is_member {
                 index.insert(key.clone());
