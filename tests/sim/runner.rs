@@ -131,6 +131,14 @@ fn poststop_task_does_not_run_beside_a_replacement() {
     assert_eq!(run(456, Bug::None), None);
 }
 
+/// In these seeds, a new version lowers the count, and an old copy beyond that count exits with code 0.
+#[test]
+fn completed_surplus_copy_makes_no_version_stable() {
+    for seed in [1866, 3310] {
+        assert_eq!(run(seed, Bug::None), None, "seed {seed}");
+    }
+}
+
 /// In this seed, a job is stopped and started while the clock is 25 days behind.
 #[test]
 fn corrected_clock_does_not_repeat_the_times_before_a_start() {

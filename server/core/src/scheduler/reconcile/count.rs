@@ -94,7 +94,14 @@ impl GroupView<'_> {
 
     /// Returns the target once a lower count applies.
     fn final_target(&self) -> usize {
-        (self.group.count as usize).saturating_sub(self.group_state.done.len())
+        (self.group.count as usize).saturating_sub(self.final_done())
+    }
+
+    /// Returns the number of completed slots that remain once a lower count applies.
+    pub(super) fn final_done(&self) -> usize {
+        let done = &self.group_state.done;
+        let is_shrinking = !self.group.kind.is_per_node() && self.group.count < self.record.count(self.name);
+        if is_shrinking { done.range(..self.group.count).count() } else { done.len() }
     }
 
     /// Returns the highest slots, which a lower count removes once it applies.

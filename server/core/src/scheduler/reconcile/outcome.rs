@@ -70,8 +70,7 @@ impl GroupView<'_> {
         } else {
             self.missing.count > 0 && self.group.count > 0
         };
-        let has_run =
-            self.active.iter().any(|alloc| self.is_current(alloc)) || !self.group_state.done.is_empty();
+        let has_run = self.active.iter().any(|alloc| self.is_current(alloc)) || self.final_done() > 0;
         let is_unreachable = is_updated && must_run && !has_run;
         let is_replaced = |old: &&Alloc| {
             self.stopped_now.contains(&old.id) || old.desired == Desired::Stop(StopReason::Replaced)
