@@ -139,6 +139,12 @@ fn completed_surplus_copy_makes_no_version_stable() {
     }
 }
 
+/// In this seed, a reboot interrupts a sysbatch task, and its node stays drained.
+#[test]
+fn interrupted_task_that_cannot_be_retried_raises_an_alert() {
+    assert_eq!(run(1776, Bug::None), None);
+}
+
 /// In this seed, a job is stopped and started while the clock is 25 days behind.
 #[test]
 fn corrected_clock_does_not_repeat_the_times_before_a_start() {

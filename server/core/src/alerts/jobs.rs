@@ -47,6 +47,10 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
         Health::Stopped => return SubjectStatus::Resolved(Reason::Stopped),
     }
     let mut found = job_problems(state, record, &counts, now);
+    for problem in found.iter_mut().filter(|problem| job.is_stranded(problem)) {
+        problem.kind = AlertKind::TaskFailed;
+    }
+
     // The node's alert reports the interruption of a batch task that is retried.
     found.retain(|problem| problem.kind != AlertKind::NodeRestarted);
     // An election is reported only when it is overdue.
@@ -110,6 +114,18 @@ impl Evaluation<'_> {
         let is_final = alert.kind == AlertKind::RunFailed && spec.schedule.is_none();
         let job_alerts = spec.alerts.clone();
         SubjectStatus::Firing(Box::new(Condition { alert, causes, job_alerts, is_final, not_before: None }))
+    }
+
+    /// Returns whether an interrupted sysbatch task cannot be retried, because its node takes no allocations.
+    fn is_stranded(&self, problem: &JobProblem) -> bool {
+        let Some(alloc) = problem.alloc.and_then(|id| self.state.allocs.get(id)) else { return false };
+
+        problem.kind == AlertKind::NodeRestarted
+            && self
+                .record
+                .spec(&alloc.group)
+                .is_some_and(|spec| spec.kind.is_batch() && spec.kind.is_per_node())
+            && self.state.nodes.get(&alloc.node).is_some_and(|node| !node.is_schedulable())
     }
 
     fn cause(&self, problem: &JobProblem) -> ObservedCause {
