@@ -145,6 +145,14 @@ fn interrupted_task_that_cannot_be_retried_raises_an_alert() {
     assert_eq!(run(1776, Bug::None), None);
 }
 
+/// In these seeds, a lost allocation that hangs returns, and its successor becomes a replacement again.
+#[test]
+fn agent_learns_that_its_allocation_was_displaced() {
+    for seed in [500_460, 503_569] {
+        assert_eq!(run(seed, Bug::None), None, "seed {seed}");
+    }
+}
+
 /// In this seed, a job is stopped and started while the clock is 25 days behind.
 #[test]
 fn corrected_clock_does_not_repeat_the_times_before_a_start() {

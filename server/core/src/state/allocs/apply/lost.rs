@@ -94,6 +94,9 @@ impl State {
 
         if is_still_needed {
             self.set_role(replacement, Role::Replacement(Replacement { cause, stage: Stage::Beside }));
+            if let Some(alloc) = self.allocs.get(replacement) {
+                changes.nodes.alloc(alloc.node, alloc.id);
+            }
         } else {
             self.set_role(replacement, Role::Leaving);
             self.mark_stopping(replacement, StopReason::OriginalReturned, changes);
