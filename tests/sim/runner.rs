@@ -153,6 +153,12 @@ fn agent_learns_that_its_allocation_was_displaced() {
     }
 }
 
+/// In this seed, a copy recovers between the decision on a handover and its commit.
+#[test]
+fn stale_handover_makes_no_room_for_another_replacement() {
+    assert_eq!(run(505_520, Bug::None), None);
+}
+
 /// In this seed, a job is stopped and started while the clock is 25 days behind.
 #[test]
 fn corrected_clock_does_not_repeat_the_times_before_a_start() {

@@ -15,7 +15,7 @@ use crate::state::history::events::EventDraft;
 use crate::state::volumes::Access;
 use crate::state::{
     Alloc, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanUpdate, PlanWait, RejectedRange,
-    Rejection, Replacement, Role, RolloutReason, SlotRange, Stage, State, VersionRecord, Wait,
+    Rejection, Replacement, Role, RolloutReason, RolloutStep, SlotRange, Stage, State, VersionRecord, Wait,
 };
 
 impl State {
@@ -29,7 +29,13 @@ impl State {
         for stop in &plan.stops {
             self.request_stop(stop.alloc, stop.reason, changes);
         }
+
+        // The plan's new replacements stay within `max_parallel` only if its handovers happen.
+        let mut stale_jobs = Vec::new();
         for step in plan.steps {
+            if matches!(step.step, RolloutStep::HandOver(_)) && self.is_stale(&step) {
+                stale_jobs.push(step.job.clone());
+            }
             self.apply_step(step, changes);
         }
         for update in &plan.updates {
@@ -37,8 +43,11 @@ impl State {
         }
         let mut rejected = Vec::new();
         for item in &plan.items {
+            let is_stale = item.replacement.is_some() && stale_jobs.contains(&item.job);
             for range in &item.ranges {
-                if let Err(messages) = self.apply_range(item, range, changes) {
+                let applied =
+                    if is_stale { Err("handover is stale") } else { self.apply_range(item, range, changes) };
+                if let Err(messages) = applied {
                     changes.jobs.insert(item.job.clone());
                     let job = item.job.clone();
                     rejected.push(RejectedRange { job, group: item.group.clone(), range: *range, messages });

@@ -20,14 +20,20 @@ use crate::state::{
 };
 
 impl State {
+    /// Returns whether the job has changed since the scheduler decided on the step.
+    pub(in crate::state) fn is_stale(&self, step: &PlanStep) -> bool {
+        self.jobs.get(&step.job).is_none_or(|record| {
+            record.current().version != step.version || record.steps_valid_from > step.seen
+        })
+    }
+
     /// Applies a rollout decision of the scheduler, unless the job has changed in a way that invalidates it.
     pub(in crate::state) fn apply_step(&mut self, step: PlanStep, changes: &mut Changes) {
         let Some(record) = self.jobs.get(&step.job) else { return };
-        let is_current = record.current().version == step.version && record.steps_valid_from <= step.seen;
         let deployment = &record.current().deployment;
         let (is_timed, is_blocked) = (deployment.is_timed(), deployment.is_blocked());
         changes.jobs.insert(step.job.clone());
-        if record.stopped || !is_current {
+        if record.stopped || self.is_stale(&step) {
             return;
         }
         match step.step {
