@@ -125,7 +125,12 @@ fn check_desired(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Viola
     };
     let changed = before.desired != after.desired;
     ensure(INVARIANT, !changed || by_server, || format!("{kind:?} changed the desired state of {id}"))?;
-    ensure(INVARIANT, !changed || before.desired == Desired::Run, || {
+
+    // A user may give up a lost allocation that was already stopping. Only the reason changes.
+    let is_given_up = matches!(kind, Kind::RestartAlloc { .. })
+        && before.lost
+        && after.desired == Desired::Stop(StopReason::Restarted);
+    ensure(INVARIANT, !changed || before.desired == Desired::Run || is_given_up, || {
         format!("the stop request for {id} was changed")
     })?;
     let healthier = after.healthy && !before.healthy;
