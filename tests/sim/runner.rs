@@ -155,7 +155,7 @@ fn agent_learns_that_its_allocation_was_displaced() {
 
 /// In this seed, a copy recovers between the decision on a handover and its commit.
 #[test]
-fn stale_handover_makes_no_room_for_another_replacement() {
+fn stale_handover_allows_no_further_replacement() {
     assert_eq!(run(505_520, Bug::None), None);
 }
 
