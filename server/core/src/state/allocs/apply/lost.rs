@@ -93,12 +93,13 @@ impl State {
         });
 
         if is_still_needed {
-            self.set_role(replacement, Role::Replacement(Replacement { cause, stage: Stage::Beside }));
-            if let Some(alloc) = self.allocs.get(replacement) {
-                changes.nodes.alloc(alloc.node, alloc.id);
-            }
+            self.set_role(
+                replacement,
+                Role::Replacement(Replacement { cause, stage: Stage::Beside }),
+                changes,
+            );
         } else {
-            self.set_role(replacement, Role::Leaving);
+            self.set_role(replacement, Role::Leaving, changes);
             self.mark_stopping(replacement, StopReason::OriginalReturned, changes);
         }
     }
@@ -158,7 +159,7 @@ impl State {
             };
 
             for id in self.colocated_allocs(record).map(|alloc| alloc.id).collect::<Vec<_>>() {
-                self.set_role(id, Role::Leaving);
+                self.set_role(id, Role::Leaving, changes);
                 self.mark_stopping(id, StopReason::OriginalReturned, changes);
                 self.give_up(id, changes);
             }

@@ -297,7 +297,7 @@ impl State {
         let alloc = self.allocs.get(id).filter(|it| !it.is_terminal() && it.desired == Desired::Run);
         let Some(alloc) = alloc.cloned() else { return };
         if !alloc.is_occupant() {
-            self.set_role(alloc.id, Role::Leaving);
+            self.set_role(alloc.id, Role::Leaving, changes);
         }
         if alloc.healthy {
             self.record_regression(&alloc);

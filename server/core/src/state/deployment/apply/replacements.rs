@@ -29,9 +29,8 @@ impl State {
             group.halts.retain(|halt| halt.cause != replacement.cause);
         }
         if !new.is_held() {
-            old.into_iter().for_each(|old| self.set_role(old, Role::Leaving));
-            self.take_slot(&new);
-            changes.nodes.alloc(new.node, new.id);
+            old.into_iter().for_each(|old| self.set_role(old, Role::Leaving, changes));
+            self.take_slot(&new, changes);
         }
         if replacement.cause == RolloutReason::Deployment {
             self.open_slot(&new);
@@ -61,11 +60,10 @@ impl State {
             (alloc.awaited_since, alloc.modified) = (self.now, self.revision);
         }
         self.acquire_resources(new.id);
-        self.take_slot(&new);
+        self.take_slot(&new, changes);
         if old.desired == Desired::Stop(StopReason::Replaced) {
             self.record_progress(&new.job);
         }
-        changes.nodes.alloc(new.node, new.id);
     }
 
     /// Lets the replacement of `old` take over, if `old` is being stopped for the reason of that replacement.
@@ -80,18 +78,20 @@ impl State {
         }
     }
 
-    fn take_slot(&mut self, new: &Alloc) {
+    fn take_slot(&mut self, new: &Alloc, changes: &mut Changes) {
         if let Some(group) = self.jobs.get_mut(&new.job).and_then(|record| record.groups.get_mut(&*new.group))
         {
             group.failed.remove(&new.index);
             group.restarts.remove(&new.index);
         }
-        self.set_role(new.id, Role::Occupant);
+        self.set_role(new.id, Role::Occupant, changes);
     }
 
-    pub(in crate::state) fn set_role(&mut self, id: AllocId, role: Role) {
+    /// Changes the role of an allocation and notifies its agent, whose assignment depends on the role.
+    pub(in crate::state) fn set_role(&mut self, id: AllocId, role: Role, changes: &mut Changes) {
         if let Some(alloc) = self.allocs.get_mut(id) {
             alloc.role = role;
+            changes.nodes.alloc(alloc.node, id);
         }
         self.sync_slot(id);
     }
