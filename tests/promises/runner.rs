@@ -53,6 +53,7 @@ fn promises_hold_for_every_seed() {
         let run = std::panic::catch_unwind(|| world::run(&generate::script(seed), Bug::None, false));
         let findings = run.unwrap_or_else(|_| panic!("seed {seed} panics"));
         for (promise, violation) in &findings.violations {
+            eprintln!("seed {seed} breaks {promise}: {}", kind_of(violation));
             failures.entry((promise, kind_of(violation))).or_default().push(seed);
         }
         reached.extend(findings.situations);

@@ -98,6 +98,8 @@ fn check_seeds(first: u64, default_count: u64) -> Vec<Invariants> {
                     }
                     let mut sim = Sim::new(seed, Bug::None, false);
                     if let Some(violation) = sim.run() {
+                        // A long run takes hours, so it reports each failure at once.
+                        eprintln!("seed {seed} violates {}: {}", violation.invariant, violation.message);
                         failed.lock().unwrap().push((seed, violation));
                     } else if seed < first + default_count {
                         checked.lock().unwrap().push(sim.invariants);
