@@ -196,6 +196,24 @@ fn lower_count_never_removes_the_primary() {
 }
 
 #[test]
+fn lower_count_is_refused_in_a_version_that_moves_the_primary() {
+    let mut cluster = Cluster::new(3, database("old"));
+    cluster.primaries = vec![cluster.ids()[0]];
+    cluster.run(1);
+
+    let smaller = with(database("new"), |group| group.count = 2);
+    let outcome = cluster.world.put(smaller.clone());
+    assert!(format!("{outcome:?}").contains("could then remove its successor"), "{outcome:?}");
+
+    let key = smaller.key.clone();
+    cluster.world.apply(Kind::ScaleJob { key, group: "web".into(), count: 2 });
+    cluster.put(smaller);
+    cluster.run(120);
+    assert!(cluster.record().current().deployment.is_successful());
+    assert_eq!((cluster.primaries.len(), cluster.occupants().len()), (2, 2), "the role moves once");
+}
+
+#[test]
 fn one_member_cannot_be_restored_by_hand() {
     let cluster = Cluster::new(3, database("old"));
     let state = &cluster.world.state;

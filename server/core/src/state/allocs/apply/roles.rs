@@ -5,6 +5,7 @@ use proto::model::{Desired, EventKind, Job, ReplicationRole, Subject};
 use proto::names::group_name;
 
 use super::plans::subject_of;
+use crate::state::deployment::apply::Origin;
 use crate::state::history::events::EventDraft;
 use crate::state::{Alloc, Changes, Failover, JobRecord, Rejection, RoleFault, Roles, State};
 
@@ -118,26 +119,38 @@ impl State {
         }
     }
 
-    /// Refuses a lower count that removes the primary's slot. The engine could hand over to a copy that is leaving too,
-    /// and the remaining ones may lack the last writes.
+    /// Refuses a lower count that would remove the primary. The engine could hand over to a copy that is leaving too, and
+    /// the remaining ones may lack the last writes.
     pub(in crate::state) fn reject_removal_of_primary(
         &self,
         record: &JobRecord,
         job: &Job,
+        origin: Origin,
     ) -> Option<Rejection> {
-        let (primary, count) = job.groups.iter().find_map(|(name, spec)| {
-            let primary = self.primary_of(record, name)?;
-            let is_lower = spec.count > 0 && spec.count < record.spec(name)?.count;
-            (is_lower && primary.index >= spec.count).then_some((primary, spec.count))
-        })?;
+        job.groups.iter().find_map(|(name, spec)| {
+            let (primary, count) = (self.primary_of(record, name)?, spec.count);
+            if count == 0 || count >= record.spec(name)?.count {
+                return None;
+            }
 
-        let slot = JobKey::new(&job.key.namespace, primary.name());
-        let hint =
-            format!("first switch over to a slot below {count}, for example with `minijob restart {slot}`");
-        Some(
-            Rejection::refused(format!("a count of {count} would remove {slot}, which is the primary"))
-                .hint(hint),
-        )
+            let slot = JobKey::new(&job.key.namespace, primary.name());
+            if primary.index >= count {
+                let message = format!("a count of {count} would remove {slot}, which is the primary");
+                let hint =
+                    format!("first switch over to a slot below {count}, for example with `minijob restart {slot}`");
+                return Some(Rejection::refused(message).hint(hint));
+            }
+
+            // Except after `scale`, the surplus copies run until the deployment ends, so one could become the primary.
+            let is_replaced = self.spec_versions(record, job).get(name) != Some(&primary.spec_version);
+            if is_replaced && origin != Origin::Scale {
+                let message = format!(
+                    "this version replaces the primary {slot}, and a count of {count} could then remove its successor"
+                );
+                return Some(Rejection::refused(message).hint("first lower the count with `minijob scale`"));
+            }
+            None
+        })
     }
 
     /// Refuses more members than there are nodes. An engine that lacks members may never reach its quorum, or would run

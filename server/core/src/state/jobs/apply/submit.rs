@@ -98,7 +98,7 @@ impl State {
         fail_on(self.reject_route_conflict(&job, &[]))?;
         fail_on(self.reject_foreign_volume(&job))?;
         fail_on(self.reject_if_too_few_nodes(&job))?;
-        fail_on(self.reject_removal_of_primary(record, &job))?;
+        fail_on(self.reject_removal_of_primary(record, &job, origin))?;
         fail_on(record.reject_change_in_restore(&job))?;
         fail_on(self.reject_if_out_of_addresses(&job))?;
         let mut record = record;
