@@ -99,7 +99,8 @@ impl PrimaryLast {
         }
 
         // A copy that a lower count removes is never updated.
-        let surplus = (replicas.len() + 1).saturating_sub(record.count(&new.group) as usize);
+        let final_count = record.spec(&new.group).unwrap().count;
+        let surplus = (replicas.len() + 1).saturating_sub(final_count as usize);
         let outdated = replicas.iter().filter(|alloc| alloc.spec_version != new.spec_version).count();
 
         self.checked += 1;

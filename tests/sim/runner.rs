@@ -180,6 +180,7 @@ fn rare_legal_histories_keep_the_invariants() {
     let seeds = [
         1611,                        // One plan uses both orders.
         504_565,                     // A user gives up a lost allocation that was stopping.
+        FIRST_SEED_WITH_RUNS + 527,  // A lost run returns, and its retry is stopped.
         FIRST_SEED_WITH_RUNS + 926,  // A user restarts a run.
         FIRST_SEED_WITH_RUNS + 5688, // A user restarts a run of a job without retries.
         FIRST_SEED_WITH_RUNS + 1170, // A rebooted node returns after its fence.

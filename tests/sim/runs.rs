@@ -214,8 +214,16 @@ impl JobChecks {
                 && (alloc.fence.is_some()
                     || record.is_tied_to_data(alloc)
                     || !runs_at_most_once(record, alloc));
+            // The run continues in its first allocation, whose node has returned.
+            let was_lost = |(id, first): (AllocId, &Alloc)| {
+                first.lost && id < alloc.id && (&first.job, first.run) == (&alloc.job, alloc.run)
+            };
+            let is_duplicate =
+                reason == StopReason::OriginalReturned && step.before.allocs.iter().any(was_lost);
+
             let holds = is_replaced
                 || is_requested
+                || is_duplicate
                 || is_displaced
                 || [JobStopped, NodeUnsuitable, Preempted, Drained].contains(&reason);
             ensure("undisturbed_runs", holds, || format!("alloc {} is stopped for {reason:?}", alloc.id.0))?;
