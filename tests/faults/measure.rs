@@ -115,25 +115,21 @@ fn write_gap_after_leader_partition() {
 #[test]
 #[ignore = "measures time: tests/run --long timings"]
 fn leader_host_failure_reschedule_time() {
-    let mut cluster = Cluster::start_three();
-    cluster.serve("web", tasks() as u32);
     let (mut via_survivor, mut via_all, mut recovery_times) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds() {
+        let mut cluster = Cluster::start_three();
+        cluster.serve("web", tasks() as u32);
         let leader = cluster.leader();
         // One writer uses a surviving server. The other has all three addresses and must detect the dead one.
         let survivor_writer = Writer::start(cluster.user_on(cluster.others(leader)[0]));
         let any_writer = Writer::start(cluster.user());
         std::thread::sleep(Duration::from_secs(1));
-        cluster.kill_host(leader);
-        let died = Instant::now();
-        until(LONG_TIMEOUT, "all tasks are running again", || {
-            let running = cluster.task_pids().len();
-            if running == tasks() { Ok(()) } else { Err(format!("{running} of {}", tasks())) }
-        });
+        let died = kill_and_wait_for_replacements(&mut cluster, leader);
         recovery_times.push(died.elapsed());
         std::thread::sleep(Duration::from_secs(10));
         via_survivor.push(survivor_writer.finish().longest_gap(died));
         via_all.push(any_writer.finish().longest_gap(died));
+
         cluster.power_on(leader);
         cluster.start_server(leader);
         cluster.start_agent(leader);
@@ -150,31 +146,39 @@ fn leader_host_failure_reschedule_time() {
 
 /// Kills one agent-only host per round, and returns the time until all tasks ran again in each round.
 fn node_deaths(settings: &[&str]) -> Vec<Duration> {
-    let mut cluster = Cluster::new(5, 3);
-    cluster.bootstrap();
-    for setting in settings {
-        cluster.run_ok(&["operator", "settings", "set", setting]);
-    }
-
-    cluster.serve("web", tasks() as u32);
+    let victim = 3;
     let mut durations = Vec::new();
-    // Rescheduled allocations do not move back, so alternate between the two agent-only hosts.
-    for victim in [3, 4].into_iter().cycle().take(rounds()) {
-        let lost = cluster.hosts[victim].local_pids(&cluster.task_pids()).len();
-        assert!(lost > 0, "the host runs at least one task");
-        cluster.kill_host(victim);
-        let died = Instant::now();
-        until(LONG_TIMEOUT, "all tasks are running again", || {
-            let running = cluster.task_pids().len();
-            if running == tasks() { Ok(()) } else { Err(format!("{running} of {}", tasks())) }
-        });
+    for _ in 0..rounds() {
+        let mut cluster = Cluster::new(5, 3);
+        cluster.bootstrap();
+        for setting in settings {
+            cluster.run_ok(&["operator", "settings", "set", setting]);
+        }
+        cluster.serve("web", tasks() as u32);
+
+        let died = kill_and_wait_for_replacements(&mut cluster, victim);
         durations.push(died.elapsed());
+
         cluster.power_on(victim);
         cluster.start_agent(victim);
         cluster.wait_for_nodes(5);
         cluster.wait_settled("web", &[0, 1, 2, 3, 4], tasks());
     }
     durations
+}
+
+/// Returns the time of the kill. Each round needs a new cluster, because a node that keeps failing gets no more tasks.
+fn kill_and_wait_for_replacements(cluster: &mut Cluster, host: usize) -> Instant {
+    let lost = cluster.hosts[host].local_pids(&cluster.task_pids()).len();
+    assert!(lost > 0, "the host runs at least one task");
+
+    cluster.kill_host(host);
+    let died = Instant::now();
+    until(LONG_TIMEOUT, "all tasks are running again", || {
+        let running = cluster.task_pids().len();
+        if running == tasks() { Ok(()) } else { Err(format!("{running} of {}", tasks())) }
+    });
+    died
 }
 
 /// Stops the current leader once per round, and returns the longest gap between acknowledged writes in each
