@@ -161,6 +161,12 @@ fn stale_handover_allows_no_further_replacement() {
     assert_eq!(run(505_520, Bug::None), None);
 }
 
+/// In this seed, the successor of a lost allocation ends, and garbage collection runs before the node returns.
+#[test]
+fn garbage_collection_revives_no_outdated_fencing_token() {
+    assert_eq!(run(FIRST_SEED_WITH_RUNS + 1446, Bug::None), None);
+}
+
 /// In this seed, a job is stopped and started while the clock is 25 days behind.
 #[test]
 fn corrected_clock_does_not_repeat_the_times_before_a_start() {

@@ -53,5 +53,10 @@ fn collectable(state: &State, job: &JobRecord, now: Timestamp) -> Vec<AllocId> {
             && old(alloc.lost_at)
             && state.fenced_until(alloc.id, now).is_none()
     });
-    ended.map(|(_, id)| *id).chain(lost.map(|alloc| alloc.id)).collect()
+
+    // Without its successor's record, a lost allocation would resume with an outdated fencing token.
+    let all_lost = state.live_allocs(job).filter(|alloc| alloc.lost);
+    let successors: Vec<AllocId> = all_lost.filter_map(|alloc| state.fenced_successor(job, alloc)).collect();
+
+    ended.map(|(_, id)| *id).filter(|id| !successors.contains(id)).chain(lost.map(|alloc| alloc.id)).collect()
 }

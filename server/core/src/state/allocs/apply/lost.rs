@@ -228,18 +228,19 @@ impl State {
         done || has_moved
             || record.has_moved_from(lost)
             || newer.is_some_and(is_fenced)
-            || self.has_fenced_successor(record, lost)
+            || self.fenced_successor(record, lost).is_some()
             || record.occupant_of(&lost.group, lost.index).is_some()
     }
 
-    /// Returns whether a newer fenced allocation has occupied the slot and terminated. That allocation had
-    /// the higher fencing token.
-    fn has_fenced_successor(&self, record: &JobRecord, lost: &Alloc) -> bool {
-        let is_successor = |it: &Alloc| {
+    /// Returns a newer fenced allocation that has occupied the slot and terminated. It had the higher fencing token.
+    pub(crate) fn fenced_successor(&self, record: &JobRecord, lost: &Alloc) -> Option<AllocId> {
+        lost.fence?;
+
+        let is_successor = |it: &&Alloc| {
             it.fence.is_some() && it.is_occupant() && it.group == lost.group && it.index == lost.index
         };
         let newer = record.terminal.range(lost.id..).skip_while(|id| **id == lost.id);
-        lost.fence.is_some() && newer.filter_map(|id| self.allocs.get(*id)).any(is_successor)
+        newer.filter_map(|id| self.allocs.get(*id)).find(is_successor).map(|successor| successor.id)
     }
 
     /// Gives up a lost allocation whose slot waits for its return, so that the slot is refilled. Returns whether
