@@ -167,6 +167,12 @@ fn garbage_collection_revives_no_outdated_fencing_token() {
     assert_eq!(run(FIRST_SEED_WITH_RUNS + 1446, Bug::None), None);
 }
 
+/// In this seed, a lost run returns complete while its retry is running.
+#[test]
+fn next_run_waits_for_a_stopping_retry() {
+    assert_eq!(run(FIRST_SEED_WITH_RUNS + 61, Bug::None), None);
+}
+
 /// In this seed, a job is stopped and started while the clock is 25 days behind.
 #[test]
 fn corrected_clock_does_not_repeat_the_times_before_a_start() {

@@ -29,7 +29,10 @@ impl GroupView<'_> {
                 _ => diff.steps.push(RolloutStep::GiveUpRun(open.run.id)),
             }
         }
-        let mut available = (self.record.current().job.run_limit() as usize).saturating_sub(filled.len());
+
+        // The retry of a run whose original has returned has no slot, but runs until it has stopped.
+        let running = filled.len() + self.leaving.len();
+        let mut available = (self.record.current().job.run_limit() as usize).saturating_sub(running);
         let mut waiting = BTreeSet::new();
         let is_awaited = |alloc: &&&Alloc| {
             let is_replaced = |open: &OpenRun| open.run.status.is_in_progress();

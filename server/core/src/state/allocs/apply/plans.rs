@@ -178,7 +178,8 @@ impl State {
         if !(placement.first_index..).take(placement.count as usize).all(is_waiting) {
             return Err("slot has no waiting run");
         }
-        let placed = record.occupant_count() + record.runs.unreachable().count();
+        let placed =
+            self.live_allocs(record).filter(|alloc| !alloc.lost).count() + record.runs.unreachable().count();
         if placed + placement.count as usize > record.current().job.run_limit() as usize {
             return Err("group is full");
         }
