@@ -173,6 +173,12 @@ fn next_run_waits_for_a_stopping_retry() {
     assert_eq!(run(FIRST_SEED_WITH_RUNS + 61, Bug::None), None);
 }
 
+/// In this seed, a copy becomes the primary between the decision on its replacement and the commit.
+#[test]
+fn stale_plan_does_not_replace_a_new_primary() {
+    assert_eq!(run(600_864, Bug::None), None);
+}
+
 /// In this seed, a job is stopped and started while the clock is 25 days behind.
 #[test]
 fn corrected_clock_does_not_repeat_the_times_before_a_start() {

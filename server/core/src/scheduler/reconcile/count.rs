@@ -89,6 +89,8 @@ impl GroupView<'_> {
             slots.pop();
             fullest.push((slots.len(), slots.last().copied(), node));
         }
+
+        self.spare_primary(&mut victims);
         self.stop_all(&victims, StopReason::ScaledDown, diff);
     }
 

@@ -1,5 +1,9 @@
 //! The rules for rollouts in a group with a `primary` check.
 
+use std::collections::BTreeSet;
+
+use proto::ids::AllocId;
+use proto::model::{Desired, StopReason};
 use proto::time::Timestamp;
 
 use super::GroupDiff;
@@ -17,6 +21,20 @@ impl GroupView<'_> {
         let mut replicas =
             self.active.iter().filter(|other| other.id != old.id && !self.surplus.contains(&other.index));
         replicas.any(|replica| self.needs(replica, cause))
+    }
+
+    /// Keeps the primary out of the `surplus` copies until the others have exited, so that it hands over to a copy that
+    /// stays. A submission that removes the primary is refused, but an automatic rollback cannot be.
+    pub(super) fn spare_primary(&self, surplus: &mut BTreeSet<AllocId>) {
+        let is_removed = |alloc: &&Alloc| alloc.desired == Desired::Stop(StopReason::ScaledDown);
+        let is_last = surplus.len() == 1 && !self.stopping.iter().any(is_removed);
+        if is_last || self.target == 0 {
+            return;
+        }
+
+        if let Some(primary) = self.state.primary_of(self.record, self.name) {
+            surplus.remove(&primary.id);
+        }
     }
 
     /// Returns whether the group lacks a single primary, although no copy is missing. An unavailable node must not fail

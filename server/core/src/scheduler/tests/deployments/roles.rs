@@ -214,6 +214,26 @@ fn lower_count_is_refused_in_a_version_that_moves_the_primary() {
 }
 
 #[test]
+fn rollback_of_a_higher_count_stops_the_primary_last() {
+    let mut cluster = Cluster::new(3, checked_by("is-primary", web("old", 1)));
+    let larger = checked_by("is-primary", web("new", 3));
+    cluster.put(with(larger, |group| group.update.min_healthy_time = Duration::from_secs(20)));
+    cluster.run(3);
+    let [_, replica, primary] = cluster.ids()[..] else { panic!("three copies run") };
+    cluster.primaries = vec![primary];
+    cluster.run(1);
+
+    let action = crate::state::DeploymentAction::Fail;
+    cluster.world.apply(Kind::ChangeDeployment { key: key(), version: None, action });
+    cluster.world.settle();
+    let is_active = |id| cluster.world.state.allocs.get(id).unwrap().is_active();
+    assert!(is_active(primary) && !is_active(replica));
+
+    cluster.run(60);
+    assert_eq!(cluster.occupants().len(), 1);
+}
+
+#[test]
 fn one_member_cannot_be_restored_by_hand() {
     let cluster = Cluster::new(3, database("old"));
     let state = &cluster.world.state;

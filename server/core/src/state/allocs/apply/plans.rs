@@ -212,6 +212,9 @@ impl State {
         if replacement.stage == Stage::Canary && record.canaries(group) == 0 {
             return Err("deployment was promoted");
         }
+        if replacement.cause == RolloutReason::Deployment && self.has_outdated_replica(record, old) {
+            return Err("occupant has become the primary");
+        }
         Ok(old)
     }
 

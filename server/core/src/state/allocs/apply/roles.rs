@@ -7,7 +7,7 @@ use proto::names::group_name;
 use super::plans::subject_of;
 use crate::state::deployment::apply::Origin;
 use crate::state::history::events::EventDraft;
-use crate::state::{Alloc, Changes, Failover, JobRecord, Rejection, RoleFault, Roles, State};
+use crate::state::{Alloc, Changes, Failover, JobRecord, Rejection, RoleFault, Roles, RolloutReason, State};
 
 impl State {
     /// Updates the [`Roles`] in the jobs that a command has changed. Reports, lost nodes and new versions all affect them.
@@ -117,6 +117,18 @@ impl State {
             [] => Some(RoleFault::NoPrimary),
             _ => Some(RoleFault::MultiplePrimaries),
         }
+    }
+
+    /// Returns whether `alloc` is a working primary with a replica that the deployment must replace first.
+    pub(super) fn has_outdated_replica(&self, record: &JobRecord, alloc: &Alloc) -> bool {
+        if !record.is_primary(alloc) || !alloc.is_passing() {
+            return false;
+        }
+
+        let final_count = record.spec(&alloc.group).map_or(0, |spec| spec.count);
+        self.active_allocs(record, &alloc.group)
+            .filter(|other| other.id != alloc.id && other.is_occupant() && other.index < final_count)
+            .any(|replica| self.needs_replacement(record, replica, RolloutReason::Deployment))
     }
 
     /// Refuses a lower count that would remove the primary. The engine could hand over to a copy that is leaving too, and
