@@ -131,6 +131,12 @@ pub(super) fn decide(state: &State, record: &JobRecord, diffs: &mut [GroupDiff],
         // The next decision knows whether the version has failed.
         diffs.iter_mut().for_each(|diff| diff.place.clear());
     }
+    if matches!(step, Some(RolloutStep::Succeed)) {
+        // The success applies a lower count, which may remove the empty slots.
+        let shrinks = |name: &str| record.spec(name).is_some_and(|spec| spec.count < record.count(name));
+        diffs.iter_mut().filter(|diff| shrinks(&diff.group)).for_each(|diff| diff.place.clear());
+    }
+
     if let Some((diff, step)) = diffs.last_mut().zip(step) {
         diff.steps.push(step);
     }
@@ -186,7 +192,9 @@ fn next_step(
 
 /// Returns how long the job's stopping allocations may take to exit, if they stop one after the other.
 fn stop_time(state: &State, record: &JobRecord) -> Duration {
-    let stopping = state.live_allocs(record).filter(|alloc| alloc.desired != Desired::Run && !alloc.lost);
+    // A lost allocation holds resources again when its node has returned.
+    let present = state.live_allocs(record).filter(|alloc| !alloc.lost || alloc.holds_resources);
+    let stopping = present.filter(|alloc| alloc.desired != Desired::Run);
     let times = stopping.filter_map(|alloc| record.spec_of(alloc)).map(stop_time_of);
     times.fold(Duration::ZERO, Duration::saturating_add)
 }

@@ -414,7 +414,12 @@ impl<'a> GroupView<'a> {
 
     /// Returns whether an allocation of the new version is not available yet.
     fn awaits_new(&self) -> bool {
-        let mut all = self.active.iter().chain(&self.replacements);
+        // A replacement on hold beside a working occupant may itself wait for the unhealthy slots.
+        let is_queued = |new: &Alloc| {
+            new.is_held() && self.active.iter().any(|old| old.index == new.index && old.is_passing())
+        };
+
+        let mut all = self.active.iter().chain(self.replacements.iter().filter(|new| !is_queued(new)));
         all.any(|it| self.is_current(it) && !self.is_available(it, RolloutReason::Deployment))
     }
 

@@ -283,7 +283,7 @@ fn has_run_on_volume(record: &JobRecord, alloc: &Alloc) -> bool {
     alloc.tasks.iter().any(|task| has_run(task) && writes(task)) && may_upgrade_data(record, alloc)
 }
 
-/// Returns whether `alloc` runs a specification other than that of the last known good version, and can write
+/// Returns whether `alloc` runs a specification newer than that of the last known good version, and can write
 /// to one of that version's volumes.
 fn may_upgrade_data(record: &JobRecord, alloc: &Alloc) -> bool {
     let Some(spec) = record.spec_of(alloc) else { return false };
@@ -297,7 +297,7 @@ fn may_upgrade_data(record: &JobRecord, alloc: &Alloc) -> bool {
         && volumes.any(|old| spec.volumes.values().any(|new| new.source == old.source));
     let shares_kept =
         record.uses_kept_volumes(alloc) && good_spec.is_some_and(|old| old.keeps_anonymous_volumes());
-    !is_same_program && (shares_declared || shares_kept)
+    alloc.version > good.version && !is_same_program && (shares_declared || shares_kept)
 }
 
 fn response_to_failure(record: &JobRecord, has_written_data: bool) -> OnFailure {
