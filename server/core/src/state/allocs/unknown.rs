@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{AllocOrigin, Liveness, Resources, VolumeSource};
+use proto::model::{AllocOrigin, Desired, Liveness, Resources, StopReason, VolumeSource};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::fence::fence_wait;
-use crate::state::{JobRecord, NodeRecord, State};
+use crate::state::{Alloc, JobRecord, NodeRecord, State};
 
 /// Time that nodes have to reconnect after a restore. Their agents may need new server addresses.
 pub const RESTORE_GRACE_PERIOD: Duration = Duration::from_secs(60);
@@ -155,6 +155,20 @@ impl State {
         let restored = self.epochs.restored.filter(|_| record.is_exclusive(group))?;
         let spec = record.spec(group)?;
         let is_relevant = |other: &NodeId| !spec.kind.is_per_node() || node == Some(*other);
+
+        // A replacement in the backup may have taken over since, and still use the slot's data.
+        let may_have_taken_over = |alloc: &&Alloc| {
+            let is_running = alloc.has_started() && !alloc.lost;
+            let has_no_slot = alloc.is_held() || alloc.desired == Desired::Stop(StopReason::Abandoned);
+            *alloc.group == *group && alloc.id.0 < restored.next_id && is_running && has_no_slot
+        };
+        if let Some(alloc) =
+            self.live_allocs(record).filter(may_have_taken_over).find(|it| is_relevant(&it.node))
+        {
+            let message = format!("{} from before the restore is still running", alloc.name());
+            return Some(SlotHold { until: None, message });
+        }
+
         let silent = self.nodes.iter().filter(|(id, node)| is_relevant(id) && self.awaits_report(node));
         let (up, down): (Vec<_>, Vec<_>) = silent.partition(|(_, node)| node.is_up());
         if let Some((_, node)) = up.first() {

@@ -40,6 +40,16 @@ impl State {
         }
     }
 
+    /// Gives their slots to the `reported` replacements that have started although the state has them on hold. Their
+    /// handover happened after a restored backup, and the old version must not return to the data.
+    pub(in crate::state) fn repeat_lost_handovers(&mut self, reported: &[AllocId], changes: &mut Changes) {
+        for id in reported {
+            if self.allocs.get(*id).is_some_and(|new| new.is_active() && new.is_held() && new.has_started()) {
+                self.hand_over(*id, changes);
+            }
+        }
+    }
+
     /// Starts the replacement that was waiting for `old` to exit, if there is one.
     pub(in crate::state) fn release_hold(&mut self, old: &Alloc, changes: &mut Changes) {
         let Some(record) = self.jobs.get(&old.job).filter(|record| !record.stopped) else { return };

@@ -63,6 +63,7 @@ impl State {
             }
         }
         self.report_unknown(id, unknown_ids, changes);
+        self.repeat_lost_handovers(&known_ids, changes);
         self.reconcile_missing(id, &known_ids, changes);
         if let Some(mut record) = self.nodes.get_mut(&id) {
             (record.usage_at_register, record.registered) = (record.used, self.revision);
