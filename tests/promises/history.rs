@@ -77,6 +77,8 @@ pub struct History {
     /// The values that the user set last.
     pub secrets: Secrets,
     pub is_stopped: bool,
+    /// Whether the job was stopped, and no version has become stable since.
+    pub starts_from_nothing: bool,
     /// Whether a copy of `web` has started with another program than the last stable one since that became stable.
     pub may_have_changed_data: bool,
 }
@@ -126,6 +128,7 @@ impl History {
             Command::Stop => {
                 current.is_paused_by_user = false;
                 self.is_stopped = true;
+                self.starts_from_nothing = true;
             }
             Command::Run(_) | Command::Revert(_) | Command::Start => self.is_stopped = false,
             Command::Scale { group, count } => current.groups[*group].earlier_counts = vec![*count],
@@ -199,6 +202,7 @@ impl World {
         }
         if has_become_stable {
             self.history.may_have_changed_data = false;
+            self.history.starts_from_nothing = false;
             self.check(&Event::BecameStable);
         }
     }

@@ -27,8 +27,8 @@ pub fn check(world: &World, event: &Event<'_>) -> Result<(), String> {
             let is_users_choice = current.is_paused_by_user || current.is_failed_by_user;
             let kept = current.groups[WEB].earlier_counts.iter().copied().fold(count, u32::max);
             // The command updates nothing, and only asks for additional copies that need the node.
-            let only_adds_copies = !shown.health_gated
-                && current.groups[WEB].earlier_counts.iter().all(|earlier| *earlier < count);
+            let has_grown = current.groups[WEB].earlier_counts.iter().all(|earlier| *earlier < count);
+            let only_adds_copies = !shown.health_gated && (has_grown || world.history.starts_from_nothing);
             let has_reason = only_adds_copies
                 || (world.shape.layout == Layout::Volume && healthy < kept)
                 || world.nodes.iter().any(|node| node.is_cordoned)
