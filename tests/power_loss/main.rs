@@ -29,6 +29,9 @@ fn setting(name: &str, default: u64) -> u64 {
 /// The number of trace events that cover the store's first start.
 const STARTUP_EVENTS: usize = 40;
 
+/// The number of trace events after the rename of sled's index that cover the rest of a restart.
+const RESTART_EVENTS: usize = 14;
+
 /// The most ops that may be written but not acknowledged: the workload's window plus the `Committed` ops.
 const MAX_UNACKNOWLEDGED: usize = 40;
 
@@ -64,6 +67,7 @@ impl Recording {
             (0..images).map(|_| random.below(self.events.len() as u64) as usize).collect();
         // The first start creates the files, so test every point of it.
         points.extend(0..STARTUP_EVENTS);
+        points.extend(self.restart_points());
         points.sort_unstable();
         let mut disk = Disk::default();
         disk.fdatasync_is_ignored = fdatasync_is_ignored;
@@ -84,6 +88,13 @@ impl Recording {
             assert!(opened_with_entries > images / 2, "only {opened_with_entries} images held anything");
         }
         failures
+    }
+
+    /// Returns the points at which a restart replaces sled's index and erases old segments.
+    fn restart_points(&self) -> impl Iterator<Item = usize> {
+        let is_new_index = |event: &Event| matches!(event, Event::Rename { to, .. } if to.contains("/snap."));
+        let renames = self.events.iter().enumerate().filter(move |(_, event)| is_new_index(event));
+        renames.flat_map(|(at, _)| at..self.events.len().min(at + RESTART_EVENTS))
     }
 
     fn check(&self, dir: &Path, acknowledged: Option<u64>) -> Result<usize, String> {

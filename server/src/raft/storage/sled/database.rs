@@ -8,6 +8,7 @@ use ::sled::Db;
 
 use super::super::Error;
 use super::super::format::LOCK_RETRY;
+use super::index;
 use crate::raft::storage::durable;
 
 /// sled's segment size. sled writes a blob file for any value larger than a quarter of it.
@@ -28,27 +29,19 @@ pub(super) fn open(dir: &Path) -> Result<(Db, File), Error> {
         .segment_size(SEGMENT_BYTES)
         .mode(::sled::Mode::HighThroughput)
         .cache_capacity(CACHE_BYTES);
-    remove_partial_snapshots(dir).map_err(Error::io("clean up", dir))?;
-    let db = open_when_unlocked(&config, dir)?;
+
     let path = dir.join("db");
+    if path.exists() {
+        index::update(dir, || open_when_unlocked(&config, dir))?;
+    }
+    let db = open_when_unlocked(&config, dir)?;
+
     let file = File::open(&path).map_err(Error::io("open", &path))?;
     for path in [dir.join("conf"), path, dir.join("blobs"), dir.to_path_buf()] {
         File::open(&path).and_then(|file| file.sync_all()).map_err(Error::io("sync", &path))?;
     }
     durable::sync_parent(dir).map_err(Error::io("sync", dir))?;
     Ok((db, file))
-}
-
-/// Removes the temporary files of sled's own index snapshots, which it writes at every start. sled takes a file that a
-/// crash left incomplete for its newest snapshot, and then refuses to open an intact database.
-fn remove_partial_snapshots(dir: &Path) -> std::io::Result<()> {
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "generating") {
-            std::fs::remove_file(path)?;
-        }
-    }
-    Ok(())
 }
 
 /// Opens the database, retrying while sled's lock is held. sled releases it shortly after the last handle is

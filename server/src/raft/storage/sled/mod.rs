@@ -6,6 +6,7 @@
 //! trees. After a crash sled recovers a prefix of the writes across all trees, and each batch completely or not at all.
 
 mod database;
+mod index;
 pub(super) mod parts;
 mod reserve;
 
