@@ -49,7 +49,7 @@ fn run(dir: &Path, seed: u64, count: usize, mode: &str) -> Recording {
     let mut workload = Command::new(env!("CARGO_BIN_EXE_store_workload"));
     workload.arg(root.join("data")).args([seed.to_string(), count.to_string()]).arg(mode);
     let events = trace::record(&recorder, &root, &mut workload);
-    let load = if mode == "heavy" { Load::Heavy } else { Load::Light };
+    let load = Load::of_mode(mode);
     Recording { ops: script(seed, count, load), events }
 }
 
@@ -210,6 +210,27 @@ fn sled_survives_dropped_writes_while_it_reuses_space_and_restarts() {
 #[test]
 fn sled_survives_torn_writes_while_it_reuses_space_and_restarts() {
     assert_survives(Mode::Torn, 22, "heavy");
+}
+
+/// The header of a segment declares the previous segment durable. If only the later header survives, sled discards the log.
+#[test]
+fn at_most_one_segment_begins_between_two_syncs() {
+    const SEGMENT_BYTES: u64 = 8 << 20;
+
+    let dir = tempfile::tempdir().unwrap();
+    let events = run(dir.path(), 23, 100, "burst").events;
+    let database = events.iter().find_map(|event| match event {
+        Event::Create { inode, path } if path.ends_with("/db") => Some(inode),
+        _ => None,
+    });
+
+    let is_sync = |event: &Event| matches!(event, Event::Sync { inode, .. } if Some(inode) == database);
+    let is_header = |event: &&Event| match event {
+        Event::Write { inode, offset, .. } => Some(inode) == database && offset % SEGMENT_BYTES == 0,
+        _ => false,
+    };
+    let headers = events.split(is_sync).map(|unsynced| unsynced.iter().filter(is_header).count());
+    assert_eq!(headers.max(), Some(1));
 }
 
 /// Checks the test itself: it must detect a store that acknowledges before syncing.

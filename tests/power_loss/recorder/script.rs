@@ -46,6 +46,18 @@ pub enum Load {
     Light,
     /// Large entries, frequent purges and restarts, so that the store reuses disk space and recovers from earlier runs.
     Heavy,
+    /// Only the largest entries, as in the upload of a backup, so that the ops in flight fill several of sled's segments.
+    Burst,
+}
+
+impl Load {
+    pub fn of_mode(mode: &str) -> Self {
+        match mode {
+            "heavy" => Self::Heavy,
+            "burst" => Self::Burst,
+            _ => Self::Light,
+        }
+    }
 }
 
 /// The first log index. It is close to a boundary between two sled trees, so that purges and appends soon
@@ -95,6 +107,7 @@ pub fn script(seed: u64, count: usize, load: Load) -> Vec<Op> {
 
 fn length(random: &mut Random, load: Load) -> usize {
     match random.below(60) {
+        _ if load == Load::Burst => 256 << 10,
         30.. if load == Load::Heavy => random.below(256 << 10) as usize,
         0 => 0,
         // Large enough to be split into several parts in sled.

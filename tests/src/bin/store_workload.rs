@@ -1,7 +1,7 @@
 //! The workload of the power-loss tests. It writes to a log store through the writer thread and marks each
 //! acknowledged op.
 //!
-//! Arguments: the directory, the seed, the number of ops, and the mode. The mode is `light`, `heavy`, or
+//! Arguments: the directory, the seed, the number of ops, and the mode. The mode is `light`, `heavy`, `burst`, or
 //! `early`, which injects the bug of acknowledging before the sync.
 
 #[allow(dead_code, missing_docs)]
@@ -34,7 +34,7 @@ fn main() {
 
     let start = || Writer::start(open(Path::new(dir)).expect("the store opens")).expect("a thread");
     let mut writer = start();
-    let load = if mode == "heavy" { Load::Heavy } else { Load::Light };
+    let load = Load::of_mode(mode);
     let mut random = Random(seed ^ 1);
     let (acknowledge, acknowledged) = mpsc::channel();
     let mut waiting = 0;
@@ -67,7 +67,7 @@ fn main() {
         if early {
             mark(number);
         }
-        let leave = random.below(WINDOW);
+        let leave = if load == Load::Burst { u64::MAX } else { random.below(WINDOW) };
         while waiting > leave {
             acknowledged.recv().expect("the writer runs");
             waiting -= 1;

@@ -28,6 +28,10 @@ pub(super) const SLED_TREE_ENTRIES: u64 = 4096;
 /// How many extra writes follow each purge. See [`Store::drive_cleaner`].
 const CLEANER_WRITES: u8 = 50;
 
+/// After this many appended bytes, the store syncs before it appends more. sled discards the log if a power loss keeps a
+/// segment and loses the start of the previous one, and it writes several times as much as it receives.
+const UNSYNCED_BYTES_MAX: usize = 512 << 10;
+
 const META: &str = "meta";
 const TREE_PREFIX: &str = "log-";
 const VOTE: &str = "vote";
@@ -51,6 +55,7 @@ pub(super) struct Store {
     /// The length of each stored entry.
     lengths: VecDeque<u32>,
     log_bytes: u64,
+    unsynced_bytes: usize,
     blobs: u64,
     failed: bool,
 }
@@ -72,6 +77,7 @@ impl Store {
             state: State::default(),
             lengths: VecDeque::new(),
             log_bytes: 0,
+            unsynced_bytes: 0,
             blobs: 0,
             failed: false,
         };
@@ -277,9 +283,19 @@ impl LogStore for Store {
             let mut rest = records;
             let mut index = first_index;
             while !rest.is_empty() {
+                if store.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+                    store.sync()?;
+                }
+
                 let number = index / SLED_TREE_ENTRIES;
                 let capacity = ((number + 1) * SLED_TREE_ENTRIES - index) as usize;
-                let (here, later) = rest.split_at(capacity.min(rest.len()));
+                let mut count = 0;
+                while count < capacity.min(rest.len()) && store.unsynced_bytes < UNSYNCED_BYTES_MAX {
+                    store.unsynced_bytes += rest[count].len();
+                    count += 1;
+                }
+
+                let (here, later) = rest.split_at(count);
                 let mut batch = Batch::default();
                 for (i, record) in here.iter().enumerate() {
                     parts::split(index + i as u64, record).for_each(|(key, value)| batch.insert(&key, value));
@@ -369,6 +385,7 @@ impl LogStore for Store {
             store.reserve.renew();
             let path = store.locked_dir.data.join("db");
             store.file.sync_data().map_err(Error::io("sync", &path))?;
+            store.unsynced_bytes = 0;
             store.sync_blobs().map_err(Error::io("sync", &store.locked_dir.data.join("blobs")))
         })
     }
