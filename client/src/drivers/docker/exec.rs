@@ -94,9 +94,12 @@ impl Shared {
         id: AttemptId,
         request: ExecRequest,
     ) -> Reply<Exec, StartFailure> {
-        if let Status::Unavailable { message } = &*self.daemon.status().borrow() {
+        // Only a known outage fails at once. An agent that has just started may still be connecting.
+        let has_outage = self.daemon.uptime().is_none();
+        if has_outage && let Status::Unavailable { message } = &*self.daemon.status().borrow() {
             return Err(unavailable(message));
         }
+
         let (caller, started) = oneshot::channel();
         // The task continues after the caller times out, so that it can kill a command that starts late.
         tokio::spawn(async move {
