@@ -68,7 +68,14 @@ impl State {
             let is_stable_spec = base.spec_version.get(name) == next.spec_version.get(name);
             // After a failure, the group may have no allocation left to replace.
             let is_down = previous.deployment.groups.get(name).is_some_and(|it| it.down_since.is_some());
-            if is_stable_spec && !is_down && occupants.iter().all(|alloc| next.has_spec_of(alloc)) {
+            // A specification that became stable with a count of 0 may never have run.
+            let is_untried =
+                spec.count > 0 && fallback_of(name, spec).is_some_and(|old| old.job.groups[name].count == 0);
+            if is_stable_spec
+                && !is_down
+                && !is_untried
+                && occupants.iter().all(|alloc| next.has_spec_of(alloc))
+            {
                 continue;
             }
             let healthy = occupants.iter().filter(|alloc| alloc.healthy).count();
