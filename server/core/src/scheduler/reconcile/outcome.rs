@@ -90,7 +90,8 @@ impl GroupView<'_> {
     fn unfinished_progress(&self, is_unreachable: bool, diff: &GroupDiff) -> Progress {
         let min_healthy_time = self.group.update.min_healthy_time;
         let is_starting = |alloc: &&Alloc| {
-            let is_trial = self.state.available_at(alloc, min_healthy_time).is_some_and(|at| at > self.now);
+            // The time is unknown until the node has registered with a new leader.
+            let is_trial = self.state.available_at(alloc, min_healthy_time).is_none_or(|at| at > self.now);
             self.is_current(alloc) && (!alloc.healthy || is_trial)
         };
         let replacing = self.replacements.iter().filter(|new| !new.is_canary() || is_starting(new)).count();
