@@ -28,9 +28,9 @@ pub(super) const SLED_TREE_ENTRIES: u64 = 4096;
 /// How many extra writes follow each purge. See [`Store::drive_cleaner`].
 const CLEANER_WRITES: u8 = 50;
 
-/// After this many appended bytes, the store syncs before it appends more. sled discards the log if a power loss keeps a
-/// segment and loses the start of the previous one, and it writes several times as much as it receives.
-const UNSYNCED_BYTES_MAX: usize = 512 << 10;
+/// The store syncs after it has appended or removed this many bytes, for which sled may rewrite some megabytes. sled
+/// discards the log if a power loss keeps a segment and loses the start of the previous one.
+const UNSYNCED_BYTES_MAX: usize = 256 << 10;
 
 const META: &str = "meta";
 const TREE_PREFIX: &str = "log-";
@@ -186,15 +186,32 @@ impl Store {
     }
 
     /// Deletes a range of stored entries, which must all be in one tree.
-    fn remove_entries(&mut self, range: Range<u64>) -> Result<(), Error> {
-        let Some(first) = self.state.first.filter(|_| !range.is_empty()) else { return Ok(()) };
-        let mut batch = Batch::default();
-        for index in range.clone() {
-            for part in 0..parts::count(self.lengths[(index - first) as usize] as usize) {
-                batch.remove(&parts::key(index, part));
+    fn remove_entries(&mut self, mut range: Range<u64>) -> Result<(), Error> {
+        let Some(first) = self.state.first else { return Ok(()) };
+        let number = range.start / SLED_TREE_ENTRIES;
+
+        while !range.is_empty() {
+            self.sync_if_due()?;
+
+            // Remove from the end, so that a power loss leaves no gap.
+            let mut batch = Batch::default();
+            while self.unsynced_bytes < UNSYNCED_BYTES_MAX
+                && let Some(index) = range.next_back()
+            {
+                let length = self.lengths[(index - first) as usize] as usize;
+                (0..parts::count(length)).for_each(|part| batch.remove(&parts::key(index, part)));
+                self.unsynced_bytes += length;
             }
+            self.trees[&number].apply_batch(batch).map_err(self.failed_to("write"))?;
         }
-        self.trees[&(range.start / SLED_TREE_ENTRIES)].apply_batch(batch).map_err(self.failed_to("write"))
+        Ok(())
+    }
+
+    fn sync_if_due(&mut self) -> Result<(), Error> {
+        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.sync()?;
+        }
+        Ok(())
     }
 
     /// Runs a write unless an earlier write has failed.
@@ -247,6 +264,7 @@ impl Store {
     /// sled does that in its flusher thread, which is disabled, and otherwise moves one page per ten writes to another page.
     /// At that rate it never reaches the segments at the end of the file, which then stays at its largest size.
     fn drive_cleaner(&mut self) -> Result<(), Error> {
+        self.sync_if_due()?;
         (0..CLEANER_WRITES).try_for_each(|number| self.put_meta(CLEANER, &[number]))
     }
 
@@ -283,9 +301,7 @@ impl LogStore for Store {
             let mut rest = records;
             let mut index = first_index;
             while !rest.is_empty() {
-                if store.unsynced_bytes >= UNSYNCED_BYTES_MAX {
-                    store.sync()?;
-                }
+                store.sync_if_due()?;
 
                 let number = index / SLED_TREE_ENTRIES;
                 let capacity = ((number + 1) * SLED_TREE_ENTRIES - index) as usize;
