@@ -50,7 +50,7 @@ pub struct Peers {
     /// or have not been used.
     pub live: watch::Sender<Addresses>,
     /// Notifies after each *pass*, which updates the links and the live addresses. The value is true if every
-    /// link to a node that is up has either received an answer or failed.
+    /// link has either received an answer or failed. Links to lost nodes count only for the ingress.
     pub passes: watch::Sender<bool>,
     needs_pass: Notify,
 }
@@ -224,7 +224,7 @@ impl Peers {
         }
     }
 
-    /// Waits until every link to a node that is up has either received an answer or failed, but at most for a second.
+    /// Waits until the links have received an answer or failed (see [`Self::passes`]), but at most for a second.
     pub async fn settled(&self) {
         let mut passes = self.passes.subscribe();
         let wait = async {
@@ -327,8 +327,10 @@ impl Peers {
             .iter()
             .filter(|(node, task)| state.routes.has_statuses(**node) || task.link.has_failed());
         let known: BTreeSet<_> = answered.map(|(node, _)| *node).chain([self.tables.node]).collect();
-        // A link to a node that was just lost must not delay the start of the replacements.
-        let is_settled = state.links.keys().all(|node| known.contains(node) || is_lost(&catalog, *node));
+        // A link to a node that was just lost must not delay the start of the replacements. The ingress does wait for
+        // it, because a site's only copy may still serve there.
+        let is_optional = |node: NodeId| is_lost(&catalog, node) && catalog.ingress().is_none();
+        let is_settled = state.links.keys().all(|node| known.contains(node) || is_optional(*node));
         is_changed |= state.interest.update(&catalog, known, boottime());
         if is_changed {
             self.publish_live(&state, &catalog);
