@@ -90,7 +90,7 @@ impl GroupView<'_> {
     fn unfinished_progress(&self, is_unreachable: bool, diff: &GroupDiff) -> Progress {
         let min_healthy_time = self.group.update.min_healthy_time;
         let is_starting = |alloc: &&Alloc| {
-            // The time is unknown until the node has registered with a new leader.
+            // A healthy allocation has no such time while it is suspected, or until its node registers with a new leader.
             let is_trial = self.state.available_at(alloc, min_healthy_time).is_none_or(|at| at > self.now);
             self.is_current(alloc) && (!alloc.healthy || is_trial)
         };

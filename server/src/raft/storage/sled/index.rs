@@ -20,7 +20,8 @@ const RESTORED: &str = "snap.0";
 pub(super) fn update(dir: &Path, open: impl FnOnce() -> Result<::sled::Db, Error>) -> Result<(), Error> {
     back_up(dir).map_err(Error::io("back up the index in", dir))?;
 
-    // Between the two steps, sled deletes the blob files beyond the end of its log. A directory makes it stop there.
+    // After writing the index and before erasing segments, sled deletes the blob files beyond the end of its log. It
+    // cannot delete a directory with such a name, so this first open fails at that point.
     let barrier = dir.join("blobs").join(i64::MAX.to_string());
     fs::create_dir_all(&barrier).map_err(Error::io("create", &barrier))?;
     let opened = open().map(drop);

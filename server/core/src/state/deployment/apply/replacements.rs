@@ -40,8 +40,8 @@ impl State {
         }
     }
 
-    /// Gives their slots to the `reported` replacements that have started although the state has them on hold. Their
-    /// handover happened after a restored backup, and the old version must not return to the data.
+    /// Repeats the handover of each `reported` replacement that has started although the state has it on hold. The
+    /// restored backup predates that handover, and the old version must not start on the data again.
     pub(in crate::state) fn repeat_lost_handovers(&mut self, reported: &[AllocId], changes: &mut Changes) {
         for id in reported {
             if self.allocs.get(*id).is_some_and(|new| new.is_active() && new.is_held() && new.has_started()) {
