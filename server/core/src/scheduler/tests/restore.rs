@@ -128,6 +128,33 @@ fn slot_stays_empty_until_the_unknown_allocation_has_stopped() {
 }
 
 #[test]
+fn old_version_does_not_start_after_its_replacement_has_run_on_another_node() {
+    let volume = Volume { shared: true, ..Volume::new(VolumeSource::Docker("data".into())) };
+    let job = with_volume(singleton(), volume);
+
+    for order in [[0, 1], [1, 0]] {
+        let mut real = World::new(2);
+        deploy(&mut real, job.clone());
+        let old_node = active(&real)[0].node;
+        real.apply(Kind::NodeEligibility { node: old_node, eligibility: Eligibility::Cordoned });
+        real.put(changed(job.clone(), 200));
+        real.settle();
+        assert!(active(&real).iter().any(|new| new.is_held() && new.node != old_node));
+
+        let mut world = restore(&real.state);
+        (0..6).for_each(|_| real.settle_healthy());
+        order.into_iter().for_each(|number| register(&mut world, &real, number));
+        world.advance(20_000);
+
+        for _ in 0..6 {
+            world.settle_healthy();
+            assert!(active(&world).iter().all(|alloc| alloc.version.0 == 2), "order {order:?}");
+        }
+        assert_eq!(health(&world).0, Health::Healthy, "order {order:?}");
+    }
+}
+
+#[test]
 fn resubmitted_version_starts_on_the_node_of_its_data_without_the_restored_one() {
     let mut real = World::new(3);
     let empty = real.state.clone();

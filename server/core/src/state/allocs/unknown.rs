@@ -214,7 +214,7 @@ impl JobRecord {
     }
 
     /// Returns whether a second copy of a slot would write to the same volume, break a fence, or split a colocated job.
-    fn is_exclusive(&self, group: &str) -> bool {
+    pub(in crate::state) fn is_exclusive(&self, group: &str) -> bool {
         let job = &self.current().job;
         let is_exclusive = |spec| job.colocate || self.writes_to_volume(spec, group) || spec.has_fence();
         job.groups.get(group).map(|spec| &**spec).is_some_and(is_exclusive)

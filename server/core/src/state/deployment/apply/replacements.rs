@@ -44,10 +44,30 @@ impl State {
     /// restored backup predates that handover, and the old version must not start on the data again.
     pub(in crate::state) fn repeat_lost_handovers(&mut self, reported: &[AllocId], changes: &mut Changes) {
         for id in reported {
-            if self.allocs.get(*id).is_some_and(|new| new.is_active() && new.is_held() && new.has_started()) {
+            let Some(new) = self.allocs.get(*id).filter(|new| new.has_started()).cloned() else { continue };
+
+            if new.is_active() && new.is_held() {
                 self.hand_over(*id, changes);
             }
+            if self.has_outlived_predecessor(&new) {
+                self.open_slot(&new);
+            }
         }
+    }
+
+    /// Returns whether a started replacement from the backup can no longer take its slot, because another node has
+    /// reported the end of its predecessor first.
+    fn has_outlived_predecessor(&self, new: &Alloc) -> bool {
+        let Some(record) = self.jobs.get(&new.job) else { return false };
+        let is_from_backup = self.epochs.restored.is_some_and(|restored| new.id.0 < restored.next_id);
+        let has_no_slot = new.is_held() || new.desired == Desired::Stop(StopReason::Abandoned);
+
+        is_from_backup
+            && has_no_slot
+            && record.is_exclusive(&new.group)
+            && record.current().has_spec_of(new)
+            && !record.current().deployment.has_failed()
+            && record.occupant_of(&new.group, new.index).is_none()
     }
 
     /// Starts the replacement that was waiting for `old` to exit, if there is one.
