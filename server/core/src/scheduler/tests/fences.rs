@@ -138,6 +138,28 @@ fn returning_allocation_does_not_resume_after_its_replacement_exited() {
 }
 
 #[test]
+fn returning_allocation_does_not_resume_after_the_node_of_its_replacement_was_purged() {
+    let (mut world, original_node) = with_lost_node(fenced("web", 1));
+    let first = world.live("web")[0];
+    world.plan(decide_at(&world, FENCE_EXPIRED).plan);
+    let second = world.live("web").into_iter().find(|id| *id != first).expect("a replacement was placed");
+
+    let node = world.alloc(second).node;
+    world.lose(node);
+    world.advance(FENCE_EXPIRED - LAST_HEARTBEAT);
+    world.apply(Kind::PurgeNode { node });
+    assert_eq!(world.live("web"), [first]);
+
+    let status = AllocStatus::new(first, 9, AllocState::Starting, vec![]);
+    world.register(original_node, vec![(crate::testing::CLUSTER_EPOCH, status)]);
+    assert_eq!(world.alloc(first).desired, Desired::Stop(StopReason::NodeLost));
+
+    world.report(original_node, AllocStatus::new(first, 10, AllocState::Stopped, vec![]));
+    assert_eq!(decide_at(&world, FENCE_EXPIRED).placements.len(), 1);
+    world.check();
+}
+
+#[test]
 fn unfenced_allocation_is_replaced_immediately() {
     let (world, _) = with_lost_node(job("web", 1));
     assert_eq!(decide_at(&world, LAST_HEARTBEAT).placements.len(), 1);

@@ -61,6 +61,8 @@ impl State {
     /// Removes an allocation of a purged node. If the allocation was lost, its job is reevaluated.
     pub(in crate::state) fn remove_purged_node_alloc(&mut self, id: AllocId, changes: &mut Changes) {
         let Some(alloc) = self.allocs.get(id).cloned() else { return };
+        self.retire_fenced_predecessors(&alloc, changes);
+
         if alloc.is_terminal() {
             self.remove_alloc(id, changes);
             return;

@@ -243,6 +243,26 @@ impl State {
         newer.filter_map(|id| self.allocs.get(*id)).find(is_successor).map(|successor| successor.id)
     }
 
+    /// Keeps the lost predecessors of a fenced allocation from resuming with their lower fencing token. Until now, the
+    /// `removed` record has been the evidence of the higher one.
+    pub(super) fn retire_fenced_predecessors(&mut self, removed: &Alloc, changes: &mut Changes) {
+        if removed.fence.is_none() || !removed.is_occupant() {
+            return;
+        }
+        let Some(record) = self.jobs.get(&removed.job) else { return };
+
+        let predecessors: Vec<AllocId> = self
+            .live_allocs(record)
+            .filter(|it| it.group == removed.group && it.index == removed.index && it.id < removed.id)
+            .filter(|it| it.lost && it.fence.is_some())
+            .map(|it| it.id)
+            .collect();
+
+        for id in predecessors {
+            self.mark_stopping(id, StopReason::NodeLost, changes);
+        }
+    }
+
     /// Gives up a lost allocation whose slot waits for its return, so that the slot is refilled. Returns whether
     /// the slot was waiting.
     pub(super) fn stop_awaiting(&mut self, alloc: &Alloc, changes: &mut Changes) -> bool {
