@@ -166,7 +166,12 @@ impl Host {
             logs.unwrap_or_default()
         };
         let (server, agent) = (section("s", &self.server), section("n", &self.agent));
-        format!("{}{server}{agent}== network process\n{}\n", self.past_logs, self.network_log())
+        let network = self.network_log();
+        let ingress = std::fs::read_to_string(self.dir.join("agent/ingress/log")).unwrap_or_default();
+        format!(
+            "{}{server}{agent}== network process\n{network}\n== ingress process\n{ingress}\n",
+            self.past_logs
+        )
     }
 
     /// Returns the log of this host's network processes.
