@@ -141,6 +141,8 @@ fn upgrade_and_rollback_fail_no_request_and_restart_no_task() {
         new.version["state"].as_u64() > old.version["state"].as_u64(),
         "the cluster versions must differ"
     );
+    assert_ne!(new.version["version"], old.version["version"], "a node's version must identify its build");
+
     let mut cluster = Cluster::for_names_with_servers(4, SERVERS);
     cluster.hosts.iter_mut().for_each(|host| host.install(""));
     cluster.start_docker(&[1]);
