@@ -43,6 +43,9 @@ fn stack_stays_up() {
         let notified = stack.notifications().len();
         stack.cut_power(&[host]);
         assert_serves_after_failover(&stack, round);
+        // The alert of a node that fails repeatedly stays open, and is not sent again for each loss.
+        let subject = format!("node n{host}");
+        let is_firing = stack.is_notified_as_firing(&subject);
         stack.boot(host);
         wait_for_recovery(&stack, host, &mut samples);
 
@@ -58,7 +61,7 @@ fn stack_stays_up() {
         stack.freeze_until_failover(stack.primary_host());
         wait_for_recovery(&stack, host, &mut samples);
         let sent = stack.notifications().split_off(notified);
-        assert!(sent.iter().any(|alert| alert.contains(&format!("node n{host}"))), "{sent:#?}");
+        assert!(is_firing || sent.iter().any(|alert| alert.contains(&subject)), "{sent:#?}");
     }
 
     let mut report = Report::default();

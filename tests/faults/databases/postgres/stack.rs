@@ -186,12 +186,24 @@ impl Stack {
         });
     }
 
-    /// Returns each alert of each notification so far as JSON, except for tests and resolutions.
-    pub fn notifications(&self) -> Vec<String> {
+    fn messages(&self) -> Vec<Value> {
         let text = fs::read_to_string(self.path("notifications")).expect("the channel was tested");
         let messages: Vec<Value> = serde_json::Deserializer::from_str(&text).into_iter().flatten().collect();
         assert!(!messages.is_empty(), "the test notification is missing: {text}");
+        messages
+    }
 
+    /// Returns whether the latest notification about `subject` has left its alert firing.
+    pub fn is_notified_as_firing(&self, subject: &str) -> bool {
+        let is_about_subject = |message: &&Value| {
+            message["alerts"].as_array().into_iter().flatten().any(|alert| alert["subject"] == subject)
+        };
+        self.messages().iter().rfind(is_about_subject).is_some_and(|latest| latest["action"] != "resolved")
+    }
+
+    /// Returns each alert of each notification so far as JSON, except for tests and resolutions.
+    pub fn notifications(&self) -> Vec<String> {
+        let messages = self.messages();
         let problems = messages.iter().filter(|it| it["action"] != "test" && it["action"] != "resolved");
         problems.flat_map(|it| it["alerts"].as_array().expect("a list")).map(Value::to_string).collect()
     }
