@@ -2,8 +2,10 @@
 
 use std::fs;
 
+use faults::cluster::LONG_TIMEOUT;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use support::wait::until;
 
 use super::stack::Stack;
 use super::writers::OBSERVER;
@@ -90,6 +92,17 @@ impl Stack {
         self.ok(&format!("node drain n{host}"));
         self.cluster.stop_server(host, Signal::SIGTERM);
         self.cut_power(&[host]);
+
+        // A real reboot outlasts the node timeout. Otherwise the node would seem to be back before its agent registers.
+        let status = ["node", "status", &format!("n{host}"), "--json"];
+        until(LONG_TIMEOUT, "the node is down", || {
+            let output = self.cluster.run(&status);
+            if !output.stdout.is_empty() && output.json()["liveness"] == "down" {
+                Ok(())
+            } else {
+                Err(output.stdout)
+            }
+        });
 
         self.boot(host);
         self.cluster.wait_for_servers(3);
