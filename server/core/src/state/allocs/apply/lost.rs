@@ -243,8 +243,8 @@ impl State {
         newer.filter_map(|id| self.allocs.get(*id)).find(is_successor).map(|successor| successor.id)
     }
 
-    /// Keeps the lost predecessors of a fenced allocation from resuming with their lower fencing token. Until now, the
-    /// `removed` record has been the evidence of the higher one.
+    /// Stops the lost predecessors of a fenced allocation whose record is about to be removed. Without that record, they
+    /// would resume with their lower fencing token when their node returns.
     pub(super) fn retire_fenced_predecessors(&mut self, removed: &Alloc, changes: &mut Changes) {
         if removed.fence.is_none() || !removed.is_occupant() {
             return;

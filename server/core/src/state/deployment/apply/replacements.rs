@@ -50,6 +50,7 @@ impl State {
                 self.hand_over(*id, changes);
             }
             if self.has_outlived_predecessor(&new) {
+                // This replacement stops, but its slot must be refilled with the new version.
                 self.open_slot(&new);
             }
         }
