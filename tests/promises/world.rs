@@ -182,6 +182,8 @@ impl World {
                 Link::Down => Link::Down,
             };
         }
+        // The new leader counts no copy as available until its node has registered.
+        self.observe();
     }
 
     fn recover(&mut self) {

@@ -132,8 +132,9 @@ impl<'a> GroupView<'a> {
         if is_deployed && self.deployment.has_failed() && (old.healthy || old.has_unknown_health()) {
             return Verdict::Abandon;
         }
-        // The replacement began in an earlier deployment, and must not take over before the promotion.
-        if is_deployed && stage != Stage::Canary && self.deployment.has_canaries() {
+        // The replacement began in an earlier deployment. It would take over before the promotion, or wait for a
+        // promotion that never comes.
+        if is_deployed && new.is_canary() != self.deployment.has_canaries() {
             return Verdict::Abandon;
         }
         let is_ready = match stage {

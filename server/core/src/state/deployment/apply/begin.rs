@@ -63,24 +63,27 @@ impl State {
             if is_possible && spec.count > 0 { canaries } else { 0 }
         };
         let has_canaries = services().any(|(name, spec)| canaries_of(name, spec) > 0);
-        for (name, spec) in services() {
-            let occupants = occupants_of(name);
-            let is_stable_spec = base.spec_version.get(name) == next.spec_version.get(name);
+        let is_stable_spec = |name: &str| base.spec_version.get(name) == next.spec_version.get(name);
+        let is_changed = |name: &str| {
             // After a failure, the group may have no allocation left to replace.
             let is_down = previous.deployment.groups.get(name).is_some_and(|it| it.down_since.is_some());
+            let is_outdated = |alloc: &Alloc| alloc.is_occupant() && !next.has_spec_of(alloc);
+            !is_stable_spec(name) || is_down || self.active_allocs(record, name).any(is_outdated)
+        };
+        // Otherwise the deployment is not health-gated, and waits for all groups.
+        let may_be_gated = fallback.is_some() || services().any(|(name, _)| is_changed(name));
+
+        for (name, spec) in services() {
             // A specification that became stable with a count of 0 may never have run.
-            let is_untried =
-                spec.count > 0 && fallback_of(name, spec).is_some_and(|old| old.job.groups[name].count == 0);
-            if is_stable_spec
-                && !is_down
-                && !is_untried
-                && occupants.iter().all(|alloc| next.has_spec_of(alloc))
-            {
+            let is_untried = spec.count > 0 && base.job.groups.get(name).is_some_and(|old| old.count == 0);
+            if !(is_changed(name) || (is_untried && may_be_gated)) {
                 continue;
             }
+
+            let occupants = occupants_of(name);
             let healthy = occupants.iter().filter(|alloc| alloc.healthy).count();
             let mut group = GroupDeployment {
-                since: if is_stable_spec { next.revision } else { Revision(0) },
+                since: if is_stable_spec(name) { next.revision } else { Revision(0) },
                 healthy_at_start: u32::try_from(healthy).unwrap_or(u32::MAX),
                 canaries: canaries_of(name, spec),
                 ..GroupDeployment::default()

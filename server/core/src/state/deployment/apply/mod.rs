@@ -196,13 +196,17 @@ impl State {
         }
     }
 
-    /// Restarts the progress deadline after an allocation of a deployed group has stopped or was lost. The new
-    /// version is not responsible for the time that this has taken.
+    /// Restarts the progress deadline after an allocation of a deployed group or of a dependency has stopped or was
+    /// lost. The new version is not responsible for the time that this has taken.
     pub(in crate::state) fn record_departure(&mut self, alloc: &Alloc) {
         let Some(current) = self.jobs.get(&alloc.job).map(|record| record.current()) else { return };
         let is_deployed = current.deployment.groups.contains_key(&*alloc.group)
             || !current.job.groups.contains_key(&*alloc.group);
-        if is_deployed && current.deployment.is_timed() {
+        let mut dependencies = current.job.groups.values().flat_map(|group| &group.depends_on);
+        let is_dependency =
+            dependencies.any(|it| it.job.is_none() && it.group.as_deref() == Some(&*alloc.group));
+
+        if (is_deployed || is_dependency) && current.deployment.is_timed() {
             self.record_progress(&alloc.job);
         }
     }
