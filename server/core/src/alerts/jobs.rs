@@ -265,11 +265,12 @@ impl Evaluation<'_> {
         let is_critical = |cause: &&JobProblem| {
             cause.health == Health::Failing && cause.kind.severity() == Severity::Critical
         };
+        let has_run = counts.current + counts.outdated > 0;
         let grace = match (first.health, disruption.map(|it| it.kind)) {
             (Health::Failing, _) if counts.desired > 1 || found.iter().any(is_critical) => Duration::ZERO,
             (Health::Failing, _) => DOWN_GRACE,
             // The job has not run since it was started, and `unplaceable` says why.
-            (Health::Waiting, None) if counts.current == 0 => return None,
+            (Health::Waiting, None) if !has_run => return None,
             _ if lost_node.is_some() => Duration::ZERO,
             (_, Some(Preempted | Missing(_))) if recent.is_some() => Duration::ZERO,
             (_, Some(Requested) | None) => deadline,
