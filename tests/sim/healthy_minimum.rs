@@ -70,10 +70,10 @@ impl HealthyMinimum {
             is_serving(alloc) && (!is_new || self.passing.get(&alloc.id).is_some_and(is_available))
         };
         let left: Vec<u64> = peers(step.after, old).filter(counts).map(|alloc| alloc.id.0).collect();
-        // One plan can use both orders. Its stop-first stops are checked against their own minimum.
+        // One plan can use both orders. Its stop-first stops, also those for a template, have a lower minimum.
         let is_stopped_first = |other: &&Alloc| {
             step.before.allocs.get(other.id).is_some_and(is_serving)
-                && other.desired == Desired::Stop(StopReason::Replaced)
+                && matches!(other.desired, Desired::Stop(StopReason::Replaced | StopReason::TemplateChanged))
                 && (order, order_of(step.after, other)) == (Order::StartFirst, Order::StopFirst)
         };
         let stopped_first = peers(step.after, old).filter(is_stopped_first).count();

@@ -118,6 +118,10 @@ fn check_desired(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Viola
                 && after.lost
                 && after.desired == Desired::Stop(StopReason::NodeLost)
         }
+        // The purge removes the record of a successor that had a higher fencing token.
+        Kind::PurgeNode { .. } => {
+            before.lost && before.fence.is_some() && after.desired == Desired::Stop(StopReason::NodeLost)
+        }
         Kind::AllocStatus { .. } | Kind::ChangeDeployment { .. } => {
             after.desired == Desired::Stop(StopReason::Abandoned)
         }

@@ -66,10 +66,12 @@ impl<'s> Rules<'s> {
 
     /// Returns the nodes that would accept another allocation if they had the capacity.
     pub fn eligible_nodes(&self, state: &State, taken: &[NodeId]) -> Vec<NodeId> {
+        let with_old_copy = state.nodes_with_stale_data(&self.record.key.namespace, &self.group);
         let takes = |node: &NodeRecord| {
             node.liveness == Liveness::Up
                 && node.eligibility == Eligibility::Eligible
                 && self.allow(&node.identity)
+                && !with_old_copy.contains(&node.identity.id)
                 && node.start_blocker(&self.group).is_none()
                 && self.is_distinct(state, &node.identity, taken)
         };
