@@ -222,8 +222,14 @@ impl Drop for Stack {
             return;
         }
 
-        for line in ["status", "status db", "events", "logs db --all --tail 300", "logs db-etcd --tail 20"] {
+        for line in ["status", "status db", "events", "logs db --all --tail 2000", "logs db-etcd --tail 20"] {
             eprintln!("{}", self.minijob(line).stdout);
         }
+
+        // Patroni does not log which program it is waiting for.
+        std::process::Command::new("ps")
+            .args(["-eo", "pid,ppid,stat,etime,time,wchan:20,args"])
+            .status()
+            .ok();
     }
 }
