@@ -6,7 +6,7 @@ use jobspec::expr::{NodeAttributes, Path};
 use proptest::prelude::*;
 use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::model::{Desired, Spread};
-use server_core::scheduler::schedule;
+use server_core::scheduler::{dependency_groups, schedule};
 use server_core::state::{Alloc, JobRecord, Outcome, State, read_snapshot, write_snapshot};
 
 use crate::generators::{NodeParams, jobs, key, nodes};
@@ -78,6 +78,15 @@ proptest! {
                 let group = after.state.jobs.get(&item.job).unwrap().group(&item.group);
                 let is_short = group.is_some_and(|group| group.wait.is_some());
                 !(item.replacement.is_some() && is_short && !decision.placements.is_empty())
+            });
+            // An update does not wait for those copies of a dependency that the first decision found no node for.
+            again.items.retain(|item| {
+                let record = after.state.jobs.get(&item.job).unwrap();
+                let dependencies = dependency_groups(&after.state, record, record.spec(&item.group).unwrap());
+                let is_newly_short = dependencies.iter().any(|(other, group)| {
+                    other.unplaced_slots(group) > before.state.jobs.get(&other.key).unwrap().unplaced_slots(group)
+                });
+                !(is_newly_short && record.current().deployment.is_gated())
             });
             // A wait message may change because a port has a new holder, but no allocation moves.
             prop_assert_eq!((again.items, again.stops, again.updates), Default::default());
