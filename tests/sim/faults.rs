@@ -40,7 +40,6 @@ impl Sim {
                 self.power_off(machine, Some(1500));
                 trace_line!(self, "n{machine} loses all state except its ID");
                 let disk = &mut self.machines[machine].disk;
-                self.invariants.runs.erased.extend(disk.records.keys());
                 disk.records.clear();
                 disk.position = None;
                 self.invariants.epochs.forget(machine);

@@ -2,7 +2,7 @@
 //!
 //! - `scheduled_times`: each scheduled time has exactly one record, and none before its time.
 //! - `single_start`: a run starts in one allocation, unless the job asks for retries or replacements, or a user
-//!   restarts it. A start does not count if the node lost its disk before the servers learned of that start.
+//!   restarts it.
 //! - `run_limit`: no more runs are placed at once than the job allows. A run on a lost node counts until its fence or
 //!   `lost_run_timeout` has expired, unless it is placed again or its job was stopped. Without a fence, it also ends
 //!   when another host replaces its node.
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use proto::ids::{AllocId, JobKey, Revision};
-use proto::model::{AllocState, Desired, Job, OnLoss, Overlap, RunStatus, StopReason, Times};
+use proto::model::{Desired, Job, OnLoss, Overlap, RunStatus, StopReason, Times};
 use proto::time::Timestamp;
 use server_core::state::{Alloc, JobRecord, Kind, Outcome, State};
 
@@ -42,8 +42,6 @@ pub struct RunChecks {
     started: BTreeMap<(Revision, u64), AllocId>,
     /// The allocations that a user has restarted. Each allows its run one more start.
     restarted: BTreeSet<AllocId>,
-    /// The allocations whose record a fault has erased from the disk of their node.
-    pub erased: BTreeSet<AllocId>,
     /// The statuses and the reasons of the runs.
     seen: BTreeSet<String>,
 }
@@ -69,16 +67,6 @@ impl RunChecks {
             self.restarted.insert(alloc);
             self.started.retain(|_, first| *first != alloc);
         }
-        let ends_unreported = |id: AllocId| {
-            step.before.allocs.get(id).is_some_and(|alloc| alloc.state == AllocState::Pending)
-                && step
-                    .after
-                    .allocs
-                    .get(id)
-                    .is_some_and(|alloc| alloc.is_terminal() && alloc.tasks.is_empty())
-        };
-        self.started.retain(|_, first| !(self.erased.contains(first) && ends_unreported(*first)));
-
         for (key, record) in step.after.jobs.iter().filter(|(_, it)| it.current().job.has_runs()) {
             if let Some(job) = submitted(step, key) {
                 self.jobs.entry(record.created).or_insert_with(|| JobChecks::new(job)).job = job.clone();
@@ -146,16 +134,8 @@ impl JobChecks {
             // The times that the wrong clock has skipped over may still run.
             self.settled = self.settled.min(now);
             let is_slight = step.before.now.0 - now.0 < SLIGHTLY_EARLY_MS;
-            let history = step.before.jobs.get(key).into_iter().flat_map(|before| before.runs.iter());
-            let kept: BTreeSet<Timestamp> = history.filter_map(|run| run.scheduled_at).collect();
-
-            // The cursor remembers one range, which also includes the early runs from before the job was last stopped.
-            let first_early =
-                self.recorded.keys().chain(&kept).filter(|time| is_slight && **time > now).min();
+            let first_early = self.recorded.keys().find(|time| is_slight && **time > now);
             self.early.extend(first_early.map(|first| *first..=step.before.now));
-
-            // The missed times of a long step can push a skipped time out of the history, and it is then due again.
-            self.recorded.retain(|time, status| *status != RunStatus::Skipped || kept.contains(time));
             self.recorded.retain(|time, status| (*time <= now || is_slight) && *status != RunStatus::Missed);
         } else if step.before.jobs.get(key).is_some_and(|before| now < before.created_at) {
             // The cursor remembers one range, which then reaches from the job's creation to the last early run.

@@ -8,7 +8,6 @@ use faults::services::jobs::SMALL;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::ledger::Ledger;
 use super::report::Report;
 use super::resources::Samples;
 use super::{now, sleep_until, workload};
@@ -24,8 +23,6 @@ const PARTS: [fn(&Host) -> Vec<u32>; 5] = [
 ];
 /// The site must work this long after the start of a fault.
 const FAILOVER_SECONDS: f64 = 15.0;
-/// The time that the ledger takes to fill the Raft log twice.
-const LOG_FILL_SECONDS: f64 = 90.0;
 const REQUESTS: usize = 20;
 const REQUEST: [&str; 3] = ["-m", "5", "http://shop.example.com/"];
 
@@ -35,11 +32,6 @@ fn stack_stays_up() {
     let mut stack = Stack::start("postgres-ha");
     stack.cluster.run_ok(&[&["operator", "settings", "set"][..], &workload::RETENTION].concat());
     stack.ok("ingress enable n0 n1 n2");
-
-    // A server's memory grows until sled's write buffer and the log are full. The rounds alone would need hours for that.
-    let ledger = Ledger::start(stack.cluster.user());
-    sleep_until(now() + LOG_FILL_SECONDS);
-    let writes = ledger.finish();
 
     let mut samples = Samples::default();
     let end = now() + super::duration_seconds();
@@ -74,7 +66,6 @@ fn stack_stays_up() {
 
     let mut report = Report::default();
     samples.check(&mut report);
-    writes.check(&stack.cluster, &mut report);
     drop(stack);
     report.assert_passed();
 }

@@ -70,7 +70,7 @@ impl State {
             let is_outdated = |alloc: &Alloc| alloc.is_occupant() && !next.has_spec_of(alloc);
             !is_stable_spec(name) || is_down || self.active_allocs(record, name).any(is_outdated)
         };
-        // Otherwise the deployment is not health-gated, and waits for all groups.
+        // A deployment without a health gate waits for all groups anyway, including the untried ones.
         let may_be_gated = fallback.is_some() || services().any(|(name, _)| is_changed(name));
 
         for (name, spec) in services() {
