@@ -42,6 +42,7 @@ fn processes_and_containers_reach_each_other_on_any_node() {
         ],
     );
     for caller in [&process, &container, &on_host_network] {
+        assert_survives_invalid_packets(&cluster, caller);
         for job in SERVERS {
             assert_eq!(caller.reach(&format!("{job}:80")).group, format!("default/{job}/{job}"));
             assert_unreachable(caller, &format!("{job}:81"));
@@ -112,4 +113,32 @@ fn go_programs_resolve_names() {
 
 fn wait_for_key(caller: &Caller, name: &str) {
     caller.wait_for(&format!("GODEBUG=netdns=go consul kv get -http-addr={name}:80 -keys key"), Ok("found"));
+}
+
+/// Lets conntrack find one packet invalid in each direction, as it does with a packet outside the TCP window.
+fn assert_survives_invalid_packets(cluster: &Cluster, caller: &Caller) {
+    const TCP_FLAGS: &str = "@th,104,8";
+    const SYN_FIN: u8 = 0x03;
+    const PSH_ACK: u8 = 0x18;
+    // The line of `echo` has five bytes, after 52 bytes of headers.
+    const FIRST_ECHO: &str = "meta l4proto tcp meta length 57 numgen inc mod 1000 0";
+
+    let netns = &cluster.hosts[0].netns;
+    let mut connection = caller.open("process-n1:80", |_| true);
+    for direction in ["tcp dport 80", "tcp sport 4654"] {
+        // Only conntrack, which has the priority -200, sees the wrong flags.
+        for hook in ["prerouting", "output"] {
+            netns.sh(&format!(
+                "nft 'add table ip spoil
+                 add chain ip spoil before_{hook} {{ type filter hook {hook} priority -250; }}
+                 add chain ip spoil after_{hook} {{ type filter hook {hook} priority -150; }}
+                 add rule ip spoil before_{hook} {direction} {FIRST_ECHO} {TCP_FLAGS} set {SYN_FIN}
+                 add rule ip spoil after_{hook} {direction} {TCP_FLAGS} {SYN_FIN} counter {TCP_FLAGS} set {PSH_ACK}'"
+            ));
+        }
+
+        assert_eq!(connection.echo(), Ok(()), "{direction}");
+        let rules = netns.sh("nft list table ip spoil && nft delete table ip spoil");
+        assert!(rules.contains("packets 1 "), "{rules}");
+    }
 }

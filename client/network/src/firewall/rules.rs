@@ -18,6 +18,7 @@ pub(super) const REFUSED_UDP: &str = "refused_udp";
 const LEASED: &str = "meta nfproto @lease";
 pub(super) const LEASE_SECONDS: u64 = 6;
 const DNS: &str = "meta l4proto { tcp, udp } th dport 53";
+const DROP_INVALID: &str = "ct state invalid drop";
 /// A UDP socket that gets the port of a recent one inherits its tracked connection, with or without a redirect. A
 /// separate zone keeps the redirected queries apart from all others.
 const ZONE: u16 = 4653;
@@ -69,6 +70,10 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
         add("output_filter", format!("ip6 daddr {} {DNS} {task} goto refuse", set(&skipped)));
     }
 
+    // The kernel does not translate a packet that conntrack finds invalid, such as a late retransmission. The caller would
+    // reset the proxy's socket in response, and then wait forever on its own. See kubernetes/kubernetes#74839.
+    add("output_filter", format!("tcp sport {{ {proxy}, {dns} }} {DROP_INVALID}"));
+
     // Connections to virtual addresses. Those that are not redirected are refused.
     if let Some(range) = routing.range {
         let live = "ip daddr @live meta l4proto tcp";
@@ -77,6 +82,10 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
         let record_udp = format!("ip daddr @live update @{REFUSED_UDP} {{ ip daddr . udp dport }}");
         add("output_filter", record_udp.clone());
         add("forward_filter", format!("{container} {record_udp}"));
+
+        // Refusing an invalid packet would reset a working connection.
+        add("output_filter", format!("ip daddr {range} {DROP_INVALID}"));
+        add("forward_filter", format!("ip daddr {range} {container} {DROP_INVALID}"));
         add("output_filter", format!("ip daddr {range} goto refuse"));
         add("forward_filter", format!("ip daddr {range} {container} goto refuse"));
     }
