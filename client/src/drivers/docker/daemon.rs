@@ -11,7 +11,7 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use executor::clock;
 use parking_lot::Mutex;
 use proto::model::BlockedStarts;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -39,6 +39,8 @@ const OUTAGE_DELAY: Duration = Duration::from_secs(5);
 const CONTAINERD_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// A connection that closes sooner is no sign of a restart. A proxy may close it after each response.
 const MIN_CONNECTION_AGE: Duration = Duration::from_secs(1);
+/// Docker 20.10 closes a connection after five idle minutes, which would look like a restart.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Status {
@@ -259,16 +261,14 @@ impl Daemon {
         }
     }
 
-    /// Keeps an idle connection, which the daemon closes when it shuts down. With systemd's socket activation, a quick
+    /// Keeps a connection open, which the daemon closes when it shuts down. With systemd's socket activation, a quick
     /// restart fails no request, because the requests wait for the next daemon.
     async fn detect_restarts(&self) {
         let mut status = self.status();
         while status.wait_for(|status| matches!(status, Status::Up { .. })).await.is_ok() {
             let opened = Instant::now();
-            if let Ok(mut stream) = UnixStream::connect(&self.socket).await
-                && stream.write_all(b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n").await.is_ok()
-            {
-                tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok();
+            if let Ok(stream) = UnixStream::connect(&self.socket).await {
+                ping_until_closed(stream).await;
             }
             if opened.elapsed() < MIN_CONNECTION_AGE {
                 tokio::time::sleep(DOCKER_POLL_INTERVAL).await;
@@ -309,6 +309,17 @@ impl Daemon {
     }
 }
 
+async fn ping_until_closed(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    while stream.write_all(b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n").await.is_ok() {
+        let mut responses = tokio::io::sink();
+        let is_closed =
+            timeout(KEEPALIVE_INTERVAL, tokio::io::copy(&mut stream, &mut responses)).await.is_ok();
+        if is_closed {
+            return;
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
@@ -334,7 +345,22 @@ impl ApiError {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncReadExt as _;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn watched_connection_is_never_idle_for_a_minute() {
+        let (near, mut far) = tokio::io::duplex(1024);
+        let watcher = tokio::spawn(ping_until_closed(near));
+        for _ in 0..20 {
+            let read = timeout(Duration::from_secs(60), far.read(&mut [0; 1024])).await;
+            assert!(matches!(read, Ok(Ok(1..))), "{read:?}");
+        }
+
+        drop(far);
+        assert!(timeout(Duration::from_millis(1), watcher).await.is_ok());
+    }
 
     #[tokio::test]
     async fn missing_socket_error_has_install_hint() {
