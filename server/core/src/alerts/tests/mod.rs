@@ -607,3 +607,30 @@ fn first_check_waits_for_the_start_of_the_other_members() {
         assert_eq!(cluster.take(), ["firing a job_down"]);
     }
 }
+
+#[test]
+fn end_of_the_last_old_copy_is_an_outage_while_the_new_version_is_unplaceable() {
+    for state in [AllocState::Failed, AllocState::Stopped] {
+        let mut cluster = Cluster::new(1, job("web", 1), ONE_CHANNEL);
+        let old = cluster.slot(0);
+        let mut too_large = job("web", 1);
+        for task in too_large.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
+            task.resources.memory_bytes = 1 << 50;
+        }
+        cluster.world.put(too_large);
+        cluster.world.settle();
+        cluster.world.apply(Kind::NodeEligibility {
+            node: cluster.world.alloc(old).node,
+            eligibility: proto::model::Eligibility::Cordoned,
+        });
+        cluster.wait(60);
+        cluster.take();
+
+        let ended = cluster.status(old, |task| task.phase = TaskPhase::Ended);
+        cluster.world.report(0, AllocStatus { state, ..ended });
+        cluster.world.settle();
+        cluster.wait(600);
+        let sent = cluster.take();
+        assert!(sent.iter().any(|it| it.ends_with("job_down")), "{state:?}: {sent:?}");
+    }
+}

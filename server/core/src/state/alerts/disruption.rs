@@ -2,11 +2,11 @@
 //! alert reports that.
 
 use proto::ids::NodeId;
-use proto::model::{Event, EventKind, Reason};
+use proto::model::{AllocState, Desired, Event, EventKind, Reason};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::state::JobRecord;
+use crate::state::{Alloc, JobRecord};
 
 /// The latest change that took an allocation of a group out of service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +53,16 @@ impl DisruptionKind {
 }
 
 impl JobRecord {
+    /// Records a stop that the servers have not requested. Its event looks like that of a requested stop, and a group
+    /// without any disruption would count as one that has never run.
+    pub(in crate::state) fn track_unrequested_stop(&mut self, alloc: &Alloc, at: Timestamp) {
+        let is_unrequested =
+            alloc.state == AllocState::Stopped && alloc.desired == Desired::Run && !alloc.lost;
+        if is_unrequested && let Some(group) = self.groups.get_mut(&*alloc.group) {
+            group.disruption.get_or_insert(Disruption { kind: DisruptionKind::Other, at });
+        }
+    }
+
     /// Updates [`crate::state::GroupState::disruption`] for a new event of this job.
     pub(in crate::state) fn track_disruption(&mut self, event: &Event) {
         if event.kind == EventKind::JobSubmitted {

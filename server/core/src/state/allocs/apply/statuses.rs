@@ -134,6 +134,7 @@ impl State {
         if let Some(record) = self.jobs.get_mut(after.job.as_ref()) {
             record.live.remove(&after.id);
             record.terminal.insert(after.id);
+            record.track_unrequested_stop(&after, self.now);
         }
         self.sync_slot(after.id);
         changes.nodes.alloc(after.node, after.id);
