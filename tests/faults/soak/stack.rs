@@ -32,6 +32,7 @@ fn stack_stays_up() {
     let mut stack = Stack::start("postgres-ha");
     stack.cluster.run_ok(&[&["operator", "settings", "set"][..], &workload::RETENTION].concat());
     stack.ok("ingress enable n0 n1 n2");
+    restart_server_with_resident_heap(&mut stack);
 
     let mut samples = Samples::default();
     let end = now() + super::duration_seconds();
@@ -68,6 +69,16 @@ fn stack_stays_up() {
     samples.check(&mut report);
     drop(stack);
     report.assert_passed();
+}
+
+/// Lets glibc fill each allocation of the server on `n0`, so that it counts in full from the start. sled allocates its write
+/// buffer of 8 MiB at once, and this workload takes two hours to touch all its pages. That would look like a leak.
+fn restart_server_with_resident_heap(stack: &mut Stack) {
+    stack.cluster.kill_server(0);
+    stack.cluster.hosts[0].environment.push(("MALLOC_PERTURB_".to_owned(), "1".to_owned()));
+
+    stack.cluster.start_server(0);
+    stack.cluster.wait_for_servers(3);
 }
 
 fn site(version: usize) -> String {
