@@ -36,12 +36,13 @@ impl Sim {
                 }
             }
             34..=37 => {
-                // The node keeps its ID and loses all other state, as after restoring a disk image.
+                // The node keeps its ID and loses all other state, as after restoring its files from a backup.
                 self.power_off(machine, Some(1500));
                 trace_line!(self, "n{machine} loses all state except its ID");
                 let disk = &mut self.machines[machine].disk;
                 disk.records.clear();
                 disk.position = None;
+                disk.executor += 1;
                 self.invariants.epochs.forget(machine);
             }
             38..=51 => self.partition_machine(machine, server),

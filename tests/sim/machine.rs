@@ -39,6 +39,8 @@ pub struct Machine {
 pub struct Disk {
     pub node: NodeId,
     pub number: u64,
+    /// The name of the executor, which changes when the data directory is recreated.
+    pub executor: u64,
     pub records: BTreeMap<AllocId, Record>,
     pub position: Option<Position>,
     /// The boot in which the agent last received a complete set.
@@ -91,7 +93,7 @@ impl Machine {
             address: "127.0.0.1".into(),
             version: "0".into(),
             capacity: self.capacity,
-            attributes: BTreeMap::new(),
+            attributes: [(NodeIdentity::EXECUTOR.to_owned(), format!("{} /data", self.disk.executor))].into(),
             failure_domain: None,
             leaving: None,
         }
@@ -102,7 +104,7 @@ impl Disk {
     /// Creates an empty disk. Each disk number gives the machine a different node ID.
     pub fn new(machine: u64, number: u64) -> Self {
         let node = NodeId(1000 + machine + 100 * number);
-        Self { node, number, records: BTreeMap::new(), position: None, confirmed_boot: None }
+        Self { node, number, executor: 0, records: BTreeMap::new(), position: None, confirmed_boot: None }
     }
 }
 

@@ -65,8 +65,8 @@ pub struct Cursor {
     pub at: Timestamp,
     /// The first scheduled time after `at` that needs a record.
     pub next: Next,
-    /// The `since` and `at` from before the clock was set back to a time before `since`. The scheduled times
-    /// between them already have their records.
+    /// A period whose scheduled times got their records before the clock was set back. It stays after the cursor has
+    /// passed it, because a later correction of the clock may move the cursor back again.
     pub covered: Option<(Timestamp, Timestamp)>,
 }
 
@@ -108,6 +108,11 @@ impl Cursor {
         Self { since: now, at: now, next: Next::Unknown, covered: None }
     }
 
+    /// Returns `covered` unless the cursor has passed it.
+    fn covered_ahead(&self) -> Option<(Timestamp, Timestamp)> {
+        self.covered.filter(|(_, until)| *until > self.at)
+    }
+
     /// Returns when the leader must look at the schedule again.
     #[must_use]
     pub const fn due(&self) -> Option<Timestamp> {
@@ -130,7 +135,7 @@ impl Runs {
     /// Returns whether the clock was set back, and has yet to pass scheduled times that already have records.
     #[must_use]
     pub fn repeats_times(&self, now: Timestamp) -> bool {
-        self.cursor.and_then(|cursor| cursor.covered).is_some_and(|(_, until)| until > now)
+        self.cursor.and_then(|cursor| cursor.covered_ahead()).is_some_and(|(_, until)| until > now)
     }
 
     /// Returns the open and the ended runs, in no particular order.

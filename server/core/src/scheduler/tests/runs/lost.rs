@@ -210,3 +210,25 @@ fn run_on_a_replaced_node_blocks_no_later_run() {
     pass(&mut world, 0);
     assert_eq!(records(&world), "1:lost");
 }
+
+#[test]
+fn pending_run_is_not_repeated_if_its_node_returns_with_another_data_directory() {
+    for was_down in [false, true] {
+        for (executor, expected) in [(None, "-:pending"), (Some("new /data"), "-:lost")] {
+            let mut world = start(on_request(1));
+            trigger(&mut world);
+            let node = world.alloc(world.live("cron")[0]).node;
+            if was_down {
+                world.lose(node);
+            }
+
+            let mut identity = node_identity(world.index_of(node));
+            identity
+                .attributes
+                .extend(executor.map(|name| (NodeIdentity::EXECUTOR.to_owned(), name.to_owned())));
+            world.apply(Kind::RegisterNode { identity, reported: Vec::new(), seen: None });
+            pass(&mut world, 0);
+            assert_eq!(records(&world), expected);
+        }
+    }
+}

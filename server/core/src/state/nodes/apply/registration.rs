@@ -36,6 +36,8 @@ impl State {
         }
         let (id, name) = (identity.id, identity.name.clone());
         let earlier = self.nodes.get(&id).filter(|node| !self.awaits_report(node)).cloned();
+        let has_same_records =
+            self.nodes.get(&id).is_none_or(|node| has_same_data_dir(&node.identity, &identity));
         self.track_boot(&identity);
         let inherited = self.inherit_fenced(&identity, changes);
         self.sync_orphans(id, changes);
@@ -64,7 +66,7 @@ impl State {
         }
         self.report_unknown(id, unknown_ids, changes);
         self.repeat_lost_handovers(&known_ids, changes);
-        self.reconcile_missing(id, &known_ids, changes);
+        self.reconcile_missing(id, &known_ids, has_same_records, changes);
         if let Some(mut record) = self.nodes.get_mut(&id) {
             (record.usage_at_register, record.registered) = (record.used, self.revision);
             let NodeRecord { orphans, orphans_to_stop, .. } = &mut *record;
@@ -143,10 +145,23 @@ impl State {
 
     /// Terminates the allocations that the agent did not report. Pending allocations that should still run
     /// are kept, because the agent has yet to receive them.
-    fn reconcile_missing(&mut self, node: NodeId, reported: &[AllocId], changes: &mut Changes) {
+    ///
+    /// An agent with another data directory cannot prove that, so work that may run at most once counts as begun.
+    fn reconcile_missing(
+        &mut self,
+        node: NodeId,
+        reported: &[AllocId],
+        has_same_records: bool,
+        changes: &mut Changes,
+    ) {
         let Some(allocs) = self.nodes.get(&node).map(|record| record.allocs.clone()) else { return };
         for id in allocs.into_iter().filter(|id| !reported.contains(id)) {
-            let Some(alloc) = self.allocs.get(id).cloned() else { continue };
+            let Some(mut alloc) = self.allocs.get(id).cloned() else { continue };
+            let spec = self.jobs.get(&alloc.job).and_then(|record| record.spec_of(&alloc));
+            if !has_same_records && !alloc.is_held() && spec.is_some_and(|spec| spec.runs_at_most_once()) {
+                alloc.state = alloc.state.max(AllocState::Starting);
+            }
+
             let is_undelivered =
                 alloc.state == AllocState::Pending && !alloc.lost && alloc.desired == Desired::Run;
             if !alloc.is_terminal() && !is_undelivered {
@@ -249,6 +264,10 @@ impl State {
         self.record(changes, draft.reason(Reason::NodeLost));
         self.sync_run(id, changes);
     }
+}
+
+fn has_same_data_dir(earlier: &NodeIdentity, now: &NodeIdentity) -> bool {
+    earlier.attributes.get(NodeIdentity::EXECUTOR) == now.attributes.get(NodeIdentity::EXECUTOR)
 }
 
 fn new_node(identity: NodeIdentity, now: proto::time::Timestamp) -> NodeRecord {

@@ -33,8 +33,7 @@ impl State {
                 continue;
             }
             let at = at.unwrap_or(from.at);
-            let covered = from.covered.filter(|(_, until)| *until > at);
-            self.set_cursor(&key, Some(Cursor { at, next, covered, ..from }));
+            self.set_cursor(&key, Some(Cursor { at, next, ..from }));
             self.record_missed(&key, &missed, changes);
             run.into_iter().for_each(|at| self.start_scheduled_run(&key, at, changes));
             changes.jobs.insert(key);
@@ -123,15 +122,19 @@ impl State {
             let Some(cursor) = runs.cursor else { continue };
             // The job may have had runs before it was last stopped.
             let first = cursor.since.min(*created_at);
-            let moved = match (wrong_since, cursor.covered) {
+            let moved = match (wrong_since, cursor.covered_ahead()) {
                 // The clock was ahead, so the times that it reached early are still to come.
-                (Some(wrong_since), _) if is_back && cursor.at > to => {
+                (Some(wrong_since), covered) if is_back && cursor.at > to => {
                     let since = cursor.since.min(to);
-                    let covered = cursor.covered.filter(|_| since == cursor.since);
+                    let covered = covered.filter(|_| since == cursor.since);
                     let is_slight = covered.is_none() && self.now.since(to) < SLIGHTLY_EARLY;
                     // The records from the first run that was slightly early on stay valid.
-                    let kept = runs.handled_times().filter(|at| is_slight && *at > to).min();
-                    let at = runs.retract(wrong_since.clamp(since, to), to, kept);
+                    let kept = runs.first_handled_after(to).filter(|_| is_slight);
+
+                    // The missed times of a long step may have displaced the records of a covered period.
+                    let begun = cursor.covered.filter(|(start, _)| *start < to);
+                    let right_until = begun.map_or(wrong_since, |(_, until)| until.max(wrong_since));
+                    let at = runs.retract(right_until.clamp(since, to), to, kept);
                     let covered = kept.map(|first| (first.shifted(-1), cursor.at)).or(covered);
                     Cursor { since, at, covered, next: Next::Unknown }
                 }
@@ -145,8 +148,8 @@ impl State {
                     Cursor { at: recorded.fold(cursor.at, Timestamp::max), next: Next::Unknown, ..cursor }
                 }
                 // The job has no records yet for the times before its creation.
-                _ if is_back && to < first => {
-                    let until = cursor.covered.map_or(cursor.at, |(_, until)| until);
+                (_, covered) if is_back && to < first => {
+                    let until = covered.map_or(cursor.at, |(_, until)| until);
                     Cursor { covered: Some((first, until)), ..Cursor::new(to) }
                 }
                 _ => continue,
@@ -157,16 +160,24 @@ impl State {
 }
 
 impl Runs {
-    /// Returns the scheduled times that were run or skipped.
-    fn handled_times(&self) -> impl Iterator<Item = Timestamp> {
-        self.iter().filter(|run| run.status != RunStatus::Missed).filter_map(|run| run.scheduled_at)
+    /// Returns the records that were run or skipped.
+    fn handled(&self) -> impl Iterator<Item = &Arc<Run>> {
+        self.iter().filter(|run| run.status != RunStatus::Missed)
+    }
+
+    /// Returns the first time after `now` that the current cursor has run or skipped. The records from before the job's
+    /// last stop do not count, because the times that follow them have no records.
+    fn first_handled_after(&self, now: Timestamp) -> Option<Timestamp> {
+        let current = self.handled().filter(|run| run.id > self.last_id_before_cursor);
+        current.filter_map(|run| run.scheduled_at).filter(|at| *at > now).min()
     }
 
     /// Withdraws the records that only a wrong clock has produced, and returns the new position of the cursor. The
     /// clock was right until `right_until`, and is now corrected to `now`. Runs that exist keep their records, but
     /// no longer stand for a scheduled time. The records from the time `kept` on are not withdrawn.
     fn retract(&mut self, right_until: Timestamp, now: Timestamp, kept: Option<Timestamp>) -> Timestamp {
-        let at = self.handled_times().filter(|at| *at <= now).fold(right_until, Timestamp::max);
+        let handled = self.handled().filter_map(|run| run.scheduled_at);
+        let at = handled.filter(|at| *at <= now).fold(right_until, Timestamp::max);
         let is_early = |run: &Run| run.scheduled_at > Some(at) && (kept.is_none() || run.scheduled_at < kept);
         let is_void = |run: &mut Arc<Run>| {
             is_early(run) && matches!(run.status, RunStatus::Missed | RunStatus::Skipped)
