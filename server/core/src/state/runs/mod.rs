@@ -35,7 +35,8 @@ pub struct Runs {
     pub problems: super::RunProblems,
     /// Present while the job has a schedule and is not stopped.
     pub cursor: Option<Cursor>,
-    /// The value of `last_id` when the cursor was created. Later runs never share a scheduled time.
+    /// The value of `last_id` when the job was last stopped while the clock was before the time of a record. Such a stop
+    /// releases the times of these records, so that they can run again.
     pub last_id_before_cursor: u64,
 }
 

@@ -81,7 +81,7 @@ impl State {
     fn set_cursor(&mut self, key: &JobKey, cursor: Option<Cursor>) {
         let Some(record) = self.jobs.get_mut(key) else { return };
         let old = std::mem::replace(&mut record.runs.cursor, cursor);
-        if old.is_none() && cursor.is_some() {
+        if old.is_some() != cursor.is_some() && record.runs.has_times_after(self.now) {
             record.runs.last_id_before_cursor = record.runs.last_id;
         }
         if let Some(due) = old.and_then(|old| old.due()) {
@@ -116,10 +116,17 @@ impl State {
     /// Adapts the cursors to the time `to`. `wrong_since` is set if that corrects a clock that has been wrong since then.
     pub(in crate::state) fn move_cursors(&mut self, to: Timestamp, wrong_since: Option<Timestamp>) {
         let is_back = to < self.now;
-        let jobs = self.jobs.iter().filter(|(_, record)| record.runs.cursor.is_some());
+        let jobs = self
+            .jobs
+            .iter()
+            .filter(|(_, record)| record.runs.cursor.is_some() || record.runs.has_times_after(to));
         for key in jobs.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             let Some(JobRecord { runs, created_at, .. }) = self.jobs.get_mut(&key) else { continue };
-            let Some(cursor) = runs.cursor else { continue };
+            let Some(cursor) = runs.cursor else {
+                runs.last_id_before_cursor = runs.last_id;
+                continue;
+            };
+
             // The job may have had runs before it was last stopped.
             let first = cursor.since.min(*created_at);
             let moved = match (wrong_since, cursor.covered_ahead()) {
@@ -165,8 +172,11 @@ impl Runs {
         self.iter().filter(|run| run.status != RunStatus::Missed)
     }
 
-    /// Returns the first time after `now` that the current cursor has run or skipped. The records from before the job's
-    /// last stop do not count, because the times that follow them have no records.
+    fn has_times_after(&self, now: Timestamp) -> bool {
+        self.iter().any(|run| run.scheduled_at > Some(now))
+    }
+
+    /// Returns the first time after `now` that was run or skipped, and that no stop of the job has released.
     fn first_handled_after(&self, now: Timestamp) -> Option<Timestamp> {
         let current = self.handled().filter(|run| run.id > self.last_id_before_cursor);
         current.filter_map(|run| run.scheduled_at).filter(|at| *at > now).min()
