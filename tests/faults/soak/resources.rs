@@ -70,6 +70,14 @@ impl Samples {
         self.samples.push((super::now(), sample));
     }
 
+    /// Returns by how many MB the memory of the server on `n0` has grown from the second third to the last.
+    pub(super) fn server_growth_mb(&self) -> f64 {
+        let series = (Resource::MemoryMb, "n0", "server");
+        let values: Vec<f64> = self.samples.iter().map(|(_, sample)| sample[&series]).collect();
+        let [_, second, last] = means_of_thirds(&values);
+        last - second
+    }
+
     pub(super) fn check(&self, report: &mut Report) {
         let (mut table, mut all) = (String::new(), BTreeMap::<Series, Vec<f64>>::new());
         for (time, sample) in &self.samples {

@@ -23,6 +23,8 @@ const PARTS: [fn(&Host) -> Vec<u32>; 5] = [
 ];
 /// The site must work this long after the start of a fault.
 const FAILOVER_SECONDS: f64 = 15.0;
+/// A tenth of the memory that the server touches by itself. A tenth of its filled heap would hide a leak.
+const SERVER_GROWTH_MB: f64 = 1.4;
 const REQUESTS: usize = 20;
 const REQUEST: [&str; 3] = ["-m", "5", "http://shop.example.com/"];
 
@@ -67,6 +69,8 @@ fn stack_stays_up() {
 
     let mut report = Report::default();
     samples.check(&mut report);
+    let growth = samples.server_growth_mb();
+    report.require(growth <= SERVER_GROWTH_MB, &format!("growth of the server of n0: {growth:.1} MB"));
     drop(stack);
     report.assert_passed();
 }
