@@ -154,6 +154,7 @@ pub fn schedule_scored(
         }
     }
     add_preemptions(state, preemptions.into_stops(state, &capacity), &mut decision);
+    withdraw_stale_replacements(state, &mut decision);
     memory.reservations = capacity.reservations.into_owned();
     decision.has_reservations = memory.has_reservations();
     decision
@@ -184,6 +185,23 @@ fn add_preemptions(state: &State, stops: Vec<PlanStop>, decision: &mut Decision)
         decision.placements.retain(|it| !is_its_group(&it.job, &it.group) || it.index != victim.index);
     }
     decision.plan.stops.extend(stops);
+}
+
+/// Withdraws the new replacements of each job that has a handover and also loses a healthy allocation. The stop
+/// invalidates the handover, on which the replacements rely to stay within `max_parallel`.
+fn withdraw_stale_replacements(state: &State, decision: &mut Decision) {
+    let Decision { plan, placements, .. } = decision;
+
+    let stopped = plan.stops.iter().filter_map(|stop| state.allocs.get(stop.alloc));
+    let regressed: BTreeSet<&JobKey> = stopped.filter(|it| it.healthy).map(|it| &*it.job).collect();
+    let handovers = plan.steps.iter().filter(|it| matches!(it.step, RolloutStep::HandOver(_)));
+    let stale: BTreeSet<&JobKey> =
+        handovers.map(|it| &it.job).filter(|job| regressed.contains(job)).collect();
+
+    for item in plan.items.extract_if(.., |item| item.replacement.is_some() && stale.contains(&item.job)) {
+        let has_slot = |index| item.ranges.iter().any(|range| range.first_index == index);
+        placements.retain(|it| !(it.job == item.job && it.group == item.group && has_slot(it.index)));
+    }
 }
 
 /// Adds the changes of `diff` that need no node.
