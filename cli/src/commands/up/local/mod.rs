@@ -1,5 +1,6 @@
 //! Installs the server and the agent as systemd services on this host.
 
+mod peer_keys;
 mod restart;
 mod role;
 mod wait;
@@ -29,7 +30,7 @@ const CONTEXT: &str = "cluster";
 /// # Errors
 /// - `Kind::Invalid` if the addresses do not match this host.
 /// - `Kind::Forbidden` if the user is not root.
-/// - `Kind::Refused` without systemd, or if the host is configured for another cluster.
+/// - `Kind::Refused` without systemd, or if the host or its key belongs to another cluster.
 /// - `Kind::Unavailable` if the services do not start in time.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let setup = setup(args)?;
@@ -62,6 +63,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (mut changed, systemd) = (Vec::new(), Systemd { program: "systemctl" });
     if let Some(key) = &args.key_file {
         let to = PathBuf::from(Setup::key_file());
+        if !to.exists() {
+            runtime::single_threaded(check_new_key(key, &setup))?;
+        }
         if install::install_key(Path::new("/"), key, &to)? {
             changed.push(to);
             if systemd.is_up(install::SERVER) {
@@ -87,15 +91,26 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     {
         changed.extend(contexts::path());
     }
-    let readiness = runtime::single_threaded(check_and_wait(&agent, &probe, &setup, Stderr::new(global)))?;
+    let readiness =
+        runtime::single_threaded(check_and_wait(&server, &agent, &probe, &setup, Stderr::new(global)))?;
     let up = readiness == Readiness::Up;
     let has_changed = starts_service || !changed.is_empty();
     let document = json!({"changed": has_changed, "files": changed, "address": probe.address, "up": up});
     Out::new(global).print(&document, |out| report(&changed, has_changed, &probe, readiness, &setup, out))
 }
 
+/// Refuses a key before it is installed, if all running servers have another one.
+async fn check_new_key(file: &Path, setup: &Setup) -> Result<(), Failure> {
+    let answers = peer_keys::compare(file, setup).await?;
+    if !answers.has_match {
+        answers.reject_mismatch(file)?;
+    }
+    Ok(())
+}
+
 /// Warns about the problems of this host, and waits until the cluster can be used.
 async fn check_and_wait(
+    server: &server::Config,
     agent: &agent::Config,
     probe: &Probe,
     setup: &Setup,
@@ -104,7 +119,15 @@ async fn check_and_wait(
     for Diagnosis { message, fix, .. } in check_host(agent).await {
         stderr.notice(&format!("warning: {message}\n  fix: {fix}"));
     }
+
     let readiness = probe.wait().await?;
+    // Servers that are set up at the same time cannot compare their keys beforehand.
+    if readiness == Readiness::Bootstrapping
+        && let Some(file) = &server.key_file.value
+    {
+        peer_keys::compare(file, setup).await?.reject_mismatch(file)?;
+    }
+
     if readiness == Readiness::Up && matches!(setup, Setup::Cluster { local: Some(_), .. }) {
         for name in probe.wait_for_peer_agents().await? {
             stderr.notice(&format!(
