@@ -8,6 +8,7 @@ use proto::error::Error;
 
 use crate::api_client::{self, Servers, with_servers};
 use crate::commands::prompt::confirm_plan;
+use crate::commands::volume::lost_data_advice;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -41,12 +42,7 @@ pub fn main(Args { old, new, yes }: &Args, global: &Global) -> Result<Exit, Fail
     Out::new(global).print(&result, |out| {
         out.line(&format!("{new} replaces {old}:"))?;
         result.steps.iter().try_for_each(|step| out.line(&format!("  {step}")))?;
-        for slot in &result.waiting {
-            out.line(&format!(
-                "{slot} waits for its data; next: minijob volume restore {slot} {new} --from FILE"
-            ))?;
-        }
-        Ok(())
+        lost_data_advice(&result.waiting).iter().try_for_each(|line| out.line(line))
     })
 }
 

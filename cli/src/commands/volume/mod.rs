@@ -249,3 +249,19 @@ fn remove(global: &Global, name: &str, node: Option<&str>, last_copy: bool) -> R
     let document = serde_json::json!({ "name": name, "node_name": node });
     Out::new(global).print(&document, |out| out.line(&format!("volume {name} deleted from {node}")))
 }
+
+/// Returns the lines that say how to start the `slots` whose data was on a lost host. Only the user knows which of them
+/// have a backup.
+pub(super) fn lost_data_advice(slots: &[String]) -> Vec<String> {
+    if slots.is_empty() {
+        return Vec::new();
+    }
+
+    vec![
+        format!("waiting for their data: {}", slots.join(", ")),
+        "next, for each of these jobs:".to_owned(),
+        "  minijob volume restore JOB --from FILE  restores a backup".to_owned(),
+        "  minijob volume release JOB              starts empty: for a replica, or data without a backup"
+            .to_owned(),
+    ]
+}

@@ -95,7 +95,14 @@ pub(super) async fn follow_to_end(
     follow: &FollowArgs,
 ) -> Result<Exit, Failure> {
     if !follow.detach {
-        view = wait_for_phase(servers, global, name, view, TransferPhase::Done).await?;
+        view = tokio::select! {
+            done = wait_for_phase(servers, global, name, view, TransferPhase::Done) => done?,
+            _ = tokio::signal::ctrl_c() => {
+                let text = "detached; the cluster continues by itself. Check it with `minijob volume list`";
+                Progress::new(global).text(&format!("{name}: {text}"));
+                return Ok(Exit::INTERRUPTED);
+            }
+        };
     }
     follow_start(servers, global, name, &view, &view.message, follow).await
 }

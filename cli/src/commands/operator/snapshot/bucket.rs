@@ -15,6 +15,7 @@ use server_core::state::RESTORE_GRACE_PERIOD;
 use super::restore;
 use crate::api_client::{self, read, with_servers};
 use crate::commands::prompt::read_password;
+use crate::commands::volume::lost_data_advice;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Progress, Stderr, ago, count};
@@ -112,12 +113,13 @@ pub(super) fn restore(
 
     let after = wait_for_nodes(&before, global)?;
     let is_down = |id| after.iter().any(|node| node.id == id && node.liveness != Liveness::Up);
-    for volume in api_client::send(global, &ListVolumes { namespace: String::new(), sizes: false })?.items {
-        if volume.is_bound() && is_down(volume.node) {
-            let slot = JobKey::new(&volume.namespace, &volume.name);
-            progress
-                .text(&format!("{slot} waits for its data; next: minijob volume restore {slot} --from FILE"));
-        }
+    let volumes = api_client::send(global, &ListVolumes { namespace: String::new(), sizes: false })?.items;
+    let lost = volumes.iter().filter(|volume| volume.is_bound() && is_down(volume.node));
+    let mut slots =
+        Vec::from_iter(lost.map(|volume| JobKey::new(&volume.namespace, &volume.name).to_string()));
+    slots.dedup();
+    for line in lost_data_advice(&slots) {
+        progress.text(&line);
     }
     restore::warn_about_differences(global)?;
 

@@ -71,6 +71,9 @@ pub(crate) fn advice(
     let first = match reason {
         FilterReason::Down => {
             let remedy = remedy_for_loss(capacity.state, record, &request.group, bound_node);
+            if is_replaced(capacity.state, bound_node) {
+                return Some(format!("another host has replaced {name}; {remedy}"));
+            }
             return Some(format!("restart the agent on {name}; if the host will not return, {remedy}"));
         }
         FilterReason::Cordoned if capacity.state.nodes.is_draining(bound_node) => {
@@ -104,7 +107,16 @@ fn remedy_for_loss(state: &State, record: &JobRecord, group: &str, node: NodeId)
     if has_healthy_peer && record.roles(group).is_none() {
         return format!("{restore}; if the copies replicate their data, {replace}");
     }
+
+    // While the host may return, giving up the data is no advice.
+    if is_replaced(state, node) && record.roles(group).is_none() {
+        return format!("{restore}; without a backup, start it empty with `minijob volume release {key}`");
+    }
     restore
+}
+
+fn is_replaced(state: &State, node: NodeId) -> bool {
+    state.nodes.get(&node).is_some_and(|node| node.is_replaced())
 }
 
 /// Returns the name of the bound node and the reason why the request does not fit there.

@@ -308,6 +308,24 @@ fn waiting_job_is_reevaluated_when_its_drained_node_goes_down() {
 }
 
 #[test]
+fn starting_empty_is_advised_only_after_the_host_was_replaced() {
+    let mut world = running(db(1));
+    let old = db_node(&world).expect("it runs");
+    let new = world.state.nodes.iter().map(|(id, _)| *id).find(|id| *id != old).expect("another node");
+    world.lose(old);
+    world.settle();
+    assert!(!current_advice(&world).contains("volume release"));
+
+    world.apply(Kind::ReplaceNode { old, new });
+    world.settle();
+    let advice = current_advice(&world);
+    assert!(
+        advice.contains("`minijob volume release db`") && !advice.contains("restart the agent"),
+        "{advice}"
+    );
+}
+
+#[test]
 fn release_is_manual_and_requires_an_unused_volume() {
     let mut world = running(db(1));
     let original_node = db_node(&world).expect("it runs");

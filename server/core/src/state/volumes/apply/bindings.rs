@@ -249,12 +249,14 @@ impl State {
         }
         if free.is_empty() && !filled.is_empty() {
             let message = format!("the volumes of job `{key}` are in use");
-            let hint =
-                if to.is_none() && record.spec(&filled[0].group).is_some_and(|spec| spec.primary.is_some()) {
-                    "only a member whose node is lost needs a release".to_owned()
-                } else {
-                    format!("stop the job first with `minijob stop {key}`")
-                };
+            let stop = format!("stop the job first with `minijob stop {key}`");
+            let hint = if to.is_some() {
+                stop
+            } else if record.spec(&filled[0].group).is_some_and(|spec| spec.primary.is_some()) {
+                "only a member whose node is lost needs a release".to_owned()
+            } else {
+                format!("no allocation waits for a release; to give up the data that the job uses, {stop}")
+            };
             return Err(Rejection::refused(message).hint(hint));
         }
 
