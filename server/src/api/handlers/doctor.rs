@@ -51,7 +51,14 @@ fn of_state(state: &State) -> Vec<Diagnosis> {
     for (_, node) in state.nodes.iter().filter(|(_, node)| node.liveness == Liveness::Up) {
         let name = &node.identity.name;
         found.extend(Diagnosis::of_attributes(name, &node.identity.attributes));
-        found.extend(node.monitored.iter().filter_map(|it| Diagnosis::of_condition(name, it)));
+        for condition in node.monitored.iter() {
+            let Some(mut diagnosis) = Diagnosis::of_condition(name, condition) else { continue };
+            let jobs = Vec::from_iter(views::jobs_with_condition(state, condition));
+            if condition.name == proto::images::LOST_IMAGE_CONDITION && !jobs.is_empty() {
+                diagnosis.fix += &format!(": {}", jobs.join(", "));
+            }
+            found.push(diagnosis);
+        }
     }
     let ingress = views::ingress_status(state, &TrafficByRoute::default(), |_| true);
     let (topic, fix) = if ingress.nodes.iter().any(|node| node.problem.is_none()) {
@@ -94,7 +101,7 @@ fn of_recovery(state: &State) -> Vec<Diagnosis> {
         let is_replaced = state.nodes.get(&volume.node).is_some_and(|node| node.is_replaced());
         if volume.state == VolumeState::Missing || (volume.state == VolumeState::Pending && is_replaced) {
             let message = format!("{slot} cannot start, because its data on {} is missing", volume.node_name);
-            let fix = format!("see `minijob why {slot}`, or run `minijob volume restore {slot} --from FILE`");
+            let fix = format!("`minijob why {slot}` shows how to restore or replace the data");
             found.push(Diagnosis::failure(Topic::Disks, message, fix));
         }
     }

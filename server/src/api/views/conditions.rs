@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::NodeId;
+use proto::images::LOST_IMAGE_CONDITION;
 use proto::model::{BlockedStarts, Group, MonitoredResource, NodeIdentity};
 use proto::time::Timestamp;
 use proto::view::ExplanationLine;
@@ -68,7 +69,7 @@ pub(super) fn of_allocs<'s>(
             let is_blocked = group
                 .zip(condition.blocks)
                 .is_some_and(|(group, blocks)| blocks == BlockedStarts::All || group.has_containers());
-            if is_blocked || condition.allocs.contains(&alloc.id) {
+            if is_blocked || concerns(condition, record, alloc) {
                 found.insert((alloc.node, index), (condition, &node.identity.name));
             }
         }
@@ -94,6 +95,23 @@ pub(super) fn of_allocs<'s>(
         ExplanationLine::new(None, format!("and {omitted} more node conditions; `minijob status` lists them"))
     });
     found.into_values().take(MAX_LISTED).map(describe).chain(more).chain(unregistered).collect()
+}
+
+/// Returns whether a node's condition names an allocation, and still matters to its job.
+fn concerns(condition: &MonitoredResource, record: &JobRecord, alloc: &Alloc) -> bool {
+    // The condition outlasts the allocation. Following its advice again would restart the job for nothing.
+    let is_superseded = !alloc.is_active() && alloc.version != record.current().version;
+    let is_remedied = condition.name == LOST_IMAGE_CONDITION && is_superseded;
+
+    condition.allocs.contains(&alloc.id) && !is_remedied
+}
+
+/// Returns the jobs whose status shows a node's condition because it names one of their allocations.
+pub fn jobs_with_condition(state: &State, condition: &MonitoredResource) -> BTreeSet<String> {
+    let allocs = condition.allocs.iter().filter_map(|id| state.allocs.get(*id));
+    let concerned = allocs
+        .filter(|alloc| state.jobs.get(&alloc.job).is_some_and(|record| concerns(condition, record, alloc)));
+    concerned.map(|alloc| alloc.job.to_string()).collect()
 }
 
 pub(super) fn has_registry(node: &NodeRecord) -> bool {

@@ -23,6 +23,7 @@ mod volume;
 pub use alerts::{alert_list, job_of_alert};
 pub use alloc::alloc;
 pub use collisions::service_collisions;
+pub use conditions::jobs_with_condition;
 pub use deployment::{deployments_of_job, latest_deployments};
 pub use event::event;
 pub use explain::{of_alloc, of_job, of_node};
