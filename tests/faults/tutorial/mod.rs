@@ -39,6 +39,10 @@ fn follow_tutorial(world: &World) {
         let commands = commands.replace("ingress enable", &format!("ingress enable {}", Pebble::flags("./")));
         for (machine, line) in machines.flat_map(|machine| commands.lines().map(move |line| (machine, line)))
         {
+            if machine == 1 && line.contains("minijob up") {
+                try_a_wrong_key(world, machine, line);
+            }
+
             let output = world.type_on(machine, line);
             if line.contains("minijob init") {
                 world.configure_recipe();
@@ -51,6 +55,12 @@ fn follow_tutorial(world: &World) {
             }
         }
     }
+}
+
+fn try_a_wrong_key(world: &World, machine: usize, up: &str) {
+    let up = up.replace("cluster.key", "wrong.key");
+    let refused = world.type_on(machine, &format!("minijob operator key wrong.key && ! {up}"));
+    assert!(refused.contains("cluster key mismatch"), "{refused}");
 }
 
 fn run_pipeline(world: &World, tag: &str) -> CommandOutput {
@@ -128,4 +138,5 @@ fn tutorial_works_as_written() {
     recovery::restore_data(&mut world);
     recovery::replace_hosts(&mut world);
     recovery::rebuild_cluster(&mut world);
+    recovery::deploy_rebuilt_image(&world);
 }

@@ -76,7 +76,8 @@ pub(super) fn replace_hosts(world: &mut World) {
         world.reinstall(2, name);
         follow(world, 2, "On each new host");
         if name != "s3" {
-            follow(world, 2, "If the name differs");
+            let advice = follow(world, 2, "If the name differs");
+            assert!(advice.contains("prod/db-etcd.") && advice.contains("volume release"), "{advice}");
         }
         follow(world, 2, "Replace the replicas");
 
@@ -105,4 +106,14 @@ pub(super) fn rebuild_cluster(world: &mut World) {
         wait_for_doctor(world);
         assert_eq!(run_pipeline(world, tag).code, 0, "the token and the CA of the pipeline still work");
     }
+}
+
+/// Follows the advice about the image that was built again for the rebuilt cluster.
+pub(super) fn deploy_rebuilt_image(world: &World) {
+    let doctor = world.type_on(0, "sudo minijob doctor");
+    assert!(doctor.contains("has this warning: prod/db,"), "{doctor}");
+
+    world.type_on(0, "sudo minijob restart prod/db --pull");
+    let status = world.type_on(0, "sudo minijob status prod/db");
+    assert!(!status.contains("lost image"), "{status}");
 }
