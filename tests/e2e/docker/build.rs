@@ -206,6 +206,13 @@ fn image_of_one_node_starts_on_the_others_and_outlives_that_node() {
     world.write("later.yml", &format!("name: later\nimage: {IMAGE}\nstop_timeout: 1s\n{SETTINGS}"));
     world.run("run app/later.yml", 0);
     assert_eq!(world.run("exec later -- cat /page", 0).stdout, "second");
+
+    // The second job gets a new build too, although the first one already runs it.
+    build(1, "third");
+    world.run("node cordon n2", 0);
+    world.run("restart web --pull", 0);
+    world.run("restart later --pull", 0);
+    assert_eq!(world.run("exec later -- cat /page", 0).stdout, "third");
 }
 
 #[test]

@@ -183,7 +183,7 @@ impl Tag {
                 None => self.pin(latest, lookup),
             };
         };
-        let runs_local = local.is_some_and(|local| runs(current, local));
+        let runs_local = local.is_some_and(|local| self.runs(current, local));
         let is_latest = |digest: &&String| {
             current.digest.as_ref() == Some(*digest)
                 || (runs_local && local.is_some_and(|local| local.digests.contains(digest)))
@@ -206,6 +206,21 @@ impl Tag {
             Some(local) => self.pin_local(local, lookup),
             None => Choice::Keep(self.note(current, newer.is_some(), moved, lookup)),
         }
+    }
+
+    /// Returns whether a job with this pin runs the node's image.
+    fn runs(&self, pin: &Pin, local: &LocalTag) -> bool {
+        if let Some(digest) = &pin.digest {
+            return local.digests.contains(digest);
+        }
+
+        let pinned_id = pin.local.as_ref().and_then(|pinned| pinned.id.as_ref());
+        let Some(id) = pinned_id else { return local.is_running };
+
+        // All nodes get the job's build. A task with another build belongs to another job, or has lost its own.
+        let compares_builds = self.build_of(pin).is_some() && local.may_be_built();
+        let may_run_by_tag = !compares_builds && seen_on(pin, local).is_none();
+        local.id.as_ref() == Some(id) || (may_run_by_tag && local.is_running)
     }
 
     fn note(
@@ -251,12 +266,4 @@ impl Tag {
 /// Returns the ID that the tag had on this node when the job got its pin, if that was recorded.
 fn seen_on<'p>(pin: &'p Pin, local: &LocalTag) -> Option<&'p Option<String>> {
     pin.local.as_ref().filter(|seen| seen.node == local.node).map(|seen| &seen.id)
-}
-
-fn runs(pin: &Pin, local: &LocalTag) -> bool {
-    match (&pin.digest, pin.local.as_ref().map(|pinned| &pinned.id)) {
-        (Some(digest), _) => local.digests.contains(digest),
-        (None, Some(id @ Some(_))) if *id == local.id || seen_on(pin, local).is_some() => *id == local.id,
-        (None, _) => local.is_running,
-    }
 }

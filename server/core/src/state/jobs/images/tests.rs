@@ -204,3 +204,18 @@ fn only_a_later_build_on_another_node_replaces_the_pinned_one() {
     assert_eq!(newest(true, vec![build("n1", 5), build("n2", 6), build("n3", 7)]), "n2");
     assert_eq!(newest(true, vec![build("n2", 4)]), "", "the builder is down");
 }
+
+#[test]
+fn pull_deploys_a_build_of_another_node_although_a_task_already_runs_it() {
+    let mut site = Site { registry: Err("none"), local: Some("built1"), ..Site::new(Pull::Missing, false) };
+    site.run(false);
+
+    let job = site.current.expect("a pinned job");
+    let tag = tags(Some(&job), &job, &ImageUpdate { pull: true, ..ImageUpdate::default() }).remove(0);
+    let newer =
+        LocalTag { node: "n2".into(), id: Some("built2".into()), is_running: true, ..LocalTag::default() };
+    let choice = tag.choose(&Lookup { registry: Some(Err("none".into())), local: Some(newer) });
+
+    let Choice::Pin(pin) = choice else { panic!("{choice:?}") };
+    assert_eq!(tag.build_of(&pin), Some(("built2", "n2")));
+}
