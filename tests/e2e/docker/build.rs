@@ -162,17 +162,21 @@ fn pulled_image_fails_over_without_its_registry() {
     world.wait_healthy_on(without_copy);
 }
 
+/// Creates `localhost/web:1` on a node, with this text in `/page`.
+fn build_on(node: &DockerDaemon, page: &str) {
+    let config = json!({"Cmd": ["sh", "-c", format!("echo -n {page} >/page; exec sleep 1000")]});
+    node.image(&format!("{page}:1"), &config);
+
+    // These images have no date. Like a build, `docker tag` records one.
+    let tag = format!("POST /images/{page}:1/tag?repo=localhost/web&tag=1");
+    node.call(&tag, &Value::Null).expect("Docker responds");
+}
+
 #[test]
 fn image_of_one_node_starts_on_the_others_and_outlives_that_node() {
     const IMAGE: &str = "localhost/web:1";
     let mut world = World::start(3);
-    let build = |node: usize, page: &str| {
-        let config = json!({"Cmd": ["sh", "-c", format!("echo -n {page} >/page; exec sleep 1000")]});
-        // These images have no date. Like a build, `docker tag` records one.
-        world.nodes[node].image(&format!("{page}:1"), &config);
-        let tag = format!("POST /images/{page}:1/tag?repo=localhost/web&tag=1");
-        world.nodes[node].call(&tag, &Value::Null).expect("Docker responds");
-    };
+    let build = |node: usize, page: &str| build_on(&world.nodes[node], page);
     world.write("web.yml", &format!("name: web\nimage: {IMAGE}\nstop_timeout: 1s\n{SETTINGS}"));
     world.run("node cordon n0", 0);
     world.run("node cordon n2", 0);
@@ -234,10 +238,7 @@ fn build_of_a_node_has_a_second_copy_when_run_returns() {
 #[test]
 fn single_copy_is_reported_and_its_return_replaces_another_build() {
     let mut world = World::start(2);
-    let build = |node: usize, page: &str| {
-        let config = json!({"Cmd": ["sh", "-c", format!("echo -n {page} >/page; exec sleep 1000")]});
-        world.nodes[node].image("localhost/web:1", &config);
-    };
+    let build = |node: usize, page: &str| build_on(&world.nodes[node], page);
     build(1, "other");
     build(0, "first");
     world.write("web.yml", &format!("name: web\nimage: localhost/web:1\nstop_timeout: 1s\n{SETTINGS}"));
