@@ -262,8 +262,12 @@ fn generated_files_are_read_as_docker_compose_reads_them() {
         write(services);
         let ours = converted(&path).expect("each service converts");
         let different = compose_config(&path).map_or_else(|error| vec![error], |it| differences(&it, &ours));
-        let source =
-            |text: &str| services.iter().find(|it| it[2..].split(':').next() == text.split('.').next());
+        // A difference starts with the name of its service, and an error of Compose has it in brackets.
+        let source = |text: &str| {
+            let is_named =
+                |name| text.starts_with(&format!("{name}.")) || text.contains(&format!("[{name}]"));
+            services.iter().find(|it| it[2..].split(':').next().is_some_and(is_named))
+        };
         found.extend(different.iter().map(|text| format!("{text}\n{}", source(text).map_or("", |it| it))));
     }
     assert!(found.is_empty() && accepted.len() > 500, "{} accepted\n{}", accepted.len(), found.join("\n"));
