@@ -259,9 +259,9 @@ pub(super) fn lost_data_advice(slots: &[String]) -> Vec<String> {
 
     vec![
         format!("waiting for their data: {}", slots.join(", ")),
-        "next, for each of these jobs:".to_owned(),
+        "next, for each of them:".to_owned(),
         "  minijob volume restore JOB --from FILE  restores a backup".to_owned(),
-        "  minijob volume release JOB              starts empty: for a replica, or data without a backup"
+        "  minijob volume release ALLOC            starts empty: for a replica, or data without a backup"
             .to_owned(),
     ]
 }

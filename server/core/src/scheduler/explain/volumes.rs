@@ -108,9 +108,9 @@ fn remedy_for_loss(state: &State, record: &JobRecord, group: &str, node: NodeId)
         return format!("{restore}; if the copies replicate their data, {replace}");
     }
 
-    // While the host may return, giving up the data is no advice.
+    // Suggest giving up the data only once the host cannot return.
     if is_replaced(state, node) && record.roles(group).is_none() {
-        return format!("{restore}; without a backup, start it empty with `minijob volume release {key}`");
+        return format!("{restore}; without a backup, start it empty with `minijob volume release {slot}`");
     }
     restore
 }

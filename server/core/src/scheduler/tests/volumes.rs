@@ -320,7 +320,7 @@ fn starting_empty_is_advised_only_after_the_host_was_replaced() {
     world.settle();
     let advice = current_advice(&world);
     assert!(
-        advice.contains("`minijob volume release db`") && !advice.contains("restart the agent"),
+        advice.contains("`minijob volume release db.0`") && !advice.contains("restart the agent"),
         "{advice}"
     );
 }
