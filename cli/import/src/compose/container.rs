@@ -164,7 +164,7 @@ fn split_words(text: &str) -> Option<(Vec<String>, Option<char>)> {
                 continue;
             }
             '`' if quote.is_none_or(|open| open == c) => quote = quote.xor(Some(c)),
-            '(' if is_bare && word.as_ref().is_some_and(|word| word.ends_with('$')) => quote = Some(')'),
+            '(' if is_bare && word.as_deref().is_some_and(starts_substitution) => quote = Some(')'),
             ')' if quote == Some(')') => quote = None,
             '(' | ')' if is_bare || quote == Some(')') => return None,
             ';' | '&' | '|' | '<' | '>' if is_bare => {
@@ -181,6 +181,11 @@ fn split_words(text: &str) -> Option<(Vec<String>, Option<char>)> {
     }
     words.extend(word);
     quote.is_none().then_some((words, operator))
+}
+
+/// Returns whether a `(` after `word` starts `$(...)`. For Compose, even a literal backslash escapes the `$`.
+fn starts_substitution(word: &str) -> bool {
+    word.ends_with('$') && !word.ends_with("\\$")
 }
 
 /// Converts `NAME=ADDRESS,ADDRESS` or `NAME:ADDRESS` to Docker's `NAME:ADDRESS`.

@@ -416,6 +416,7 @@ fn invalid_settings_are_reported_at_their_line() {
         ("ulimits: {files: 5}", "unknown ulimit `files`"),
         ("stop_signal: SIGNONE", "expected a signal"),
         ("command: 'a \"b'", "an unclosed quote"),
+        (r"command: 'a \\$$(b)'", "an unquoted parenthesis"),
         ("pull_policy: often", "expected `missing`, `always` or `never`"),
         ("network_mode: front", "`service:NAME` or `container:NAME`"),
         ("security_opt: ['seccomp=p.json']", "`seccomp=p.json` in `security_opt` is not supported"),
