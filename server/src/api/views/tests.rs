@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use proto::ids::{JobKey, NodeId};
+use proto::images::LOST_IMAGE_CONDITION;
 use proto::model::{
-    AllocState, AllocStatus, Container, ExitReason, Program, Service, StopReason, TaskPhase, TaskStatus,
-    Volume, VolumeSource,
+    AllocState, AllocStatus, Container, ExitReason, MonitoredKind, MonitoredResource, MonitoredState,
+    Program, Service, StopReason, TaskPhase, TaskStatus, Volume, VolumeSource,
 };
 use proto::view::{Health, JobStatus};
 use serde_json::{Value, json};
@@ -622,4 +623,26 @@ fn large_job_status_is_bounded_and_keeps_unhealthy_allocations() {
     assert_eq!((summary.desired, summary.healthy), (60, 55), "the counts cover all allocations");
     assert!(summary.message.ends_with("; and 3 more; attempt 1 of 4"), "{}", summary.message);
     assert!(summary.next_at.is_some());
+}
+
+#[test]
+fn lost_image_of_an_ended_allocation_is_shown_until_the_job_is_redeployed() {
+    let mut world = World::new(1);
+    let mut web = job("web", 1);
+    world.put(&web);
+    let id = world.place("web", 0, 1);
+    world.report(id, AllocState::Failed, vec![]);
+
+    let (name, message) = (LOST_IMAGE_CONDITION.to_owned(), "another build ran".to_owned());
+    let mut condition =
+        MonitoredResource::new(MonitoredKind::Agent, name, MonitoredState::Down, message, world.now);
+    condition.allocs = vec![id];
+    assert_eq!(jobs_with_condition(&world.state, &condition).len(), 1);
+
+    for task in web.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
+        task.args.push("new".into());
+    }
+    world.put(&web);
+    assert!(world.state.allocs.get(id).is_some());
+    assert!(jobs_with_condition(&world.state, &condition).is_empty());
 }
