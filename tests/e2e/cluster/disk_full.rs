@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use support::cluster::{Cluster, pids};
+use support::cluster::{Cluster, live, pids};
 use support::disk::with_own_mounts;
 use support::markers::Markers;
 use support::receivers::webhook::{ReceivedRequest, Webhook};
@@ -116,8 +116,13 @@ fn full_disk_delays_task_starts_but_not_stops() {
             1,
             &format!("echo $$ >> {}; exec sleep 100000", notes.path("late")),
         ));
-        assert_eq!(cluster.run(&["stop", "goes"]).code, 0);
         wait_for_save_error(&cluster, "the agent logs the write error and its cause");
+
+        // The server stops an allocation that its node cannot start. That must happen before another allocation
+        // ends, because the agent deletes the files of that one, which frees enough space for a start.
+        cluster.wait_job("late", "no allocation waits on the full node", |status| live(status).count() == 0);
+
+        assert_eq!(cluster.run(&["stop", "goes"]).code, 0);
         let wait_for_exit = |pid: u32| {
             until(DEFAULT_TIMEOUT, "the task has exited", || {
                 if process::is_alive(pid) { Err("still running".into()) } else { Ok(()) }
