@@ -90,6 +90,15 @@ impl Machine {
     pub(crate) fn notifications(&self) -> Vec<Value> {
         self.run_ok(&format!("cat {NOTIFICATIONS}")).lines().map(parse).collect()
     }
+
+    /// Waits for at least `count` notifications, and returns all of them, each as `KIND ACTION`.
+    #[track_caller]
+    pub(crate) fn wait_notified(&self, count: usize) -> Vec<String> {
+        self.wait_until(&format!("cat {NOTIFICATIONS}"), |text| text.lines().count() >= count);
+
+        let describe = |it: &Value| format!("{} {}", it["alerts"][0]["kind"], it["action"]).replace('"', "");
+        self.notifications().iter().map(describe).collect()
+    }
 }
 
 #[track_caller]

@@ -5,6 +5,7 @@ use crate::machine::Machine;
 use crate::minijob::RAISE_TIMEOUTS;
 
 const NO_RETRY: &str = "restart: {attempts: 0, on_exhausted: fail}";
+const RESTARTED: &str = "node_restarted firing";
 
 #[test]
 #[ignore = "needs the virtual machine of `tests/run --long vm`"]
@@ -37,7 +38,7 @@ fn services_return_in_order_after_a_reboot() {
         "systemd-run --remain-after-exit -p After=minijob-agent.service -p 'ExecStop=/bin/sh -c \"kill {pid}; sleep 10\"' true"
     ));
     machine.reboot();
-    expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted");
+    expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted", &[RESTARTED]);
 }
 
 /// With the default `node_timeout`, most reboots take long enough for this.
@@ -49,9 +50,14 @@ fn services_return_in_order_on_a_node_that_was_reported_as_down() {
     machine.run_ok("minijob operator settings set node_timeout=20s");
     machine.reboot();
     machine.wait_json("node status s1", |node| node["liveness"] == "down");
+
+    // A loss that ends within seconds is not notified. Without this wait, the emulator's speed would decide.
+    machine.wait_notified(1);
+
     machine.run_ok(RAISE_TIMEOUTS);
     machine.run_ok("systemctl start minijob-agent");
-    expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted");
+    let notified = ["node_lost firing", "node_lost resolved"];
+    expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted", &notified);
 }
 
 #[test]
@@ -59,7 +65,7 @@ fn services_return_in_order_on_a_node_that_was_reported_as_down() {
 fn services_return_in_order_after_a_power_cut() {
     let machine = start_shop();
     machine.cut_power();
-    expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted");
+    expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted", &[RESTARTED]);
 }
 
 #[test]
@@ -68,7 +74,7 @@ fn containers_return_in_order_after_a_restart_of_docker() {
     let machine = start_shop();
     let worker = machine.wait_task("worker", 1);
     machine.run_ok("systemctl restart docker");
-    expect_recovery(&machine, &["db", "api"], "Docker restarted");
+    expect_recovery(&machine, &["db", "api"], "Docker restarted", &[RESTARTED]);
     assert_eq!(machine.wait_task("worker", 1)["pid"], worker["pid"]);
 
     // With `live-restore`, a restart interrupts nothing.
@@ -101,7 +107,10 @@ fn start_shop() -> Machine {
         container("api", &connect, &dependent),
         process("worker", &connect, &dependent),
     ]);
-    machine.submit(&[container("report", IDLE, "type: batch\nrestart: {attempts: 1}")]);
+
+    // A retry waits 30 seconds for Docker, and an emulated restart of Docker can take longer.
+    let retry = "restart: {attempts: 1, delay: 1m, max_delay: 1m}";
+    machine.submit(&[container("report", IDLE, &format!("type: batch\n{retry}"))]);
     machine.wait_task("report", 1);
     for job in ["api", "worker"] {
         machine.wait_log(job, "connected");
@@ -110,7 +119,7 @@ fn start_shop() -> Machine {
     machine
 }
 
-fn expect_recovery(machine: &Machine, services: &[&str], cause: &str) {
+fn expect_recovery(machine: &Machine, services: &[&str], cause: &str, notified: &[&str]) {
     for job in services {
         assert_eq!(machine.wait_task(job, 2)["restart_attempt"], 1, "{job} uses no attempt");
         machine.wait_json(&format!("status {job}"), |status| status["health"] == "healthy");
@@ -120,8 +129,7 @@ fn expect_recovery(machine: &Machine, services: &[&str], cause: &str) {
     let interrupted = events.matches(&format!("ended: interrupted, because {cause}")).count();
     assert_eq!(interrupted, services.len() + 1, "{events}");
     machine.wait_until("minijob alert history", |history| history.contains("s1"));
-    let notifications = machine.notifications();
-    assert_eq!(notifications.len(), 1, "{notifications:#?}");
+    assert_eq!(machine.wait_notified(notified.len()), notified);
     for job in services {
         let status = machine.json(&format!("status {job}"));
         assert_eq!(status["health"], "healthy", "{status}");
