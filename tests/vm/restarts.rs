@@ -51,7 +51,7 @@ fn services_return_in_order_on_a_node_that_was_reported_as_down() {
     machine.reboot();
     machine.wait_json("node status s1", |node| node["liveness"] == "down");
 
-    // A loss that ends within seconds is not notified. Without this wait, the emulator's speed would decide.
+    // The server delays the `node_lost` notification, and sends none if the node returns before then.
     machine.wait_notified(1);
 
     machine.run_ok(RAISE_TIMEOUTS);
@@ -107,10 +107,7 @@ fn start_shop() -> Machine {
         container("api", &connect, &dependent),
         process("worker", &connect, &dependent),
     ]);
-
-    // A retry waits 30 seconds for Docker, and an emulated restart of Docker can take longer.
-    let retry = "restart: {attempts: 1, delay: 1m, max_delay: 1m}";
-    machine.submit(&[container("report", IDLE, &format!("type: batch\n{retry}"))]);
+    machine.submit(&[container("report", IDLE, "type: batch\nrestart: {attempts: 1}")]);
     machine.wait_task("report", 1);
     for job in ["api", "worker"] {
         machine.wait_log(job, "connected");
