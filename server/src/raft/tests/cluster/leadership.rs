@@ -98,10 +98,15 @@ async fn stopping_leader_transfers_leadership() {
         let started = Instant::now();
         cluster.servers[&old].handle.stop().await;
         let took = started.elapsed();
-        let new: Vec<_> =
-            cluster.others(old).into_iter().filter(|id| cluster.servers[id].is_leader()).collect();
-        assert_eq!(new.len(), 1, "a new leader exists before the stop returns; seen: {}", cluster.dump());
         assert!(took < TRANSFER_TIMEOUT, "{took:?}");
+
+        // A stopped server learns nothing more, so it names the leader that existed before its stop returned. That
+        // leader can send its first entry before it publishes its own state.
+        let followed = cluster.servers[&old].handle.members().into_iter().find(|status| status.is_leader);
+        let new = followed.map(|status| status.member.id).filter(|id| *id != old);
+        assert!(new.is_some(), "a new leader exists before the stop returns; seen: {}", cluster.dump());
+        assert_eq!(Some(cluster.leader().await), new);
+
         let rejected = cluster.servers[&old].handle.propose(add(1)).await;
         assert_eq!(rejected, Err(ProposeError::Stopped));
         cluster.kill(old);
