@@ -214,9 +214,16 @@ impl Daemon {
                 self.set_status(Status::Up { version: info.server_version.unwrap_or_default() });
                 Ok(client)
             }
-            Ok(Err(error)) => Err(self.mark_unavailable(&self.describe(&error))),
-            Err(_) => Err(self.mark_unavailable(&format!("timed out after {limit:?}"))),
+            Ok(Err(error)) => self.handle_failed_connection(&self.describe(&error)),
+            Err(_) => self.handle_failed_connection(&format!("timed out after {limit:?}")),
         }
+    }
+
+    /// Marks the daemon as unavailable, unless another caller has connected in the meantime. Attempts overlap while a
+    /// daemon starts, and one that fails late must not begin a second outage.
+    fn handle_failed_connection(&self, message: &str) -> Result<Docker, Unavailable> {
+        let connected = self.client.lock().clone();
+        connected.ok_or_else(|| self.mark_unavailable(message))
     }
 
     /// Marks the daemon as unavailable and returns the corresponding error.
@@ -360,6 +367,24 @@ mod tests {
 
         drop(far);
         assert!(timeout(Duration::from_millis(1), watcher).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn attempt_that_fails_after_another_has_connected_begins_no_outage() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let socket = dir.path().join("docker.sock");
+        let _unanswered = tokio::net::UnixListener::bind(&socket).expect("a socket");
+        let daemon = Daemon::new(&socket);
+
+        let other_attempt = async {
+            tokio::time::sleep(DOCKER_TIMEOUT / 2).await;
+            let client = Docker::connect_with_unix(&socket.display().to_string(), 1, API_DEFAULT_VERSION);
+            *daemon.client.lock() = Some(client.expect("a client"));
+        };
+        let (result, ()) = tokio::join!(daemon.client(), other_attempt);
+
+        assert!(result.is_ok(), "{result:?}");
+        assert_eq!(daemon.uptime(), Some(Duration::MAX));
     }
 
     #[tokio::test]
