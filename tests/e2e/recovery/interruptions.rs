@@ -31,8 +31,8 @@ fn job(name: &str, script: &str, notes: &Markers, is_container: bool) -> Value {
     job
 }
 
-/// Submits a database that is healthy only after two seconds, a service that fails if it starts earlier, and a batch job
-/// with one retry. Returns the receiver of the notifications.
+/// Submits a database that is healthy only after two seconds, and a service and a batch job that fail if they start
+/// earlier. The batch job has one retry. Returns the receiver of the notifications.
 fn submit_jobs(cluster: &Cluster, notes: &Markers, is_container: bool) -> Webhook {
     let mut db = job("db", "sleep 2; touch ready; exec sleep 1000", notes, is_container);
     let check =
@@ -40,7 +40,8 @@ fn submit_jobs(cluster: &Cluster, notes: &Markers, is_container: bool) -> Webhoo
     db["services"] = json!([{"port": "none", "checks": [check]}]);
     let mut api = job("api", "test -e ready && exec sleep 1000", notes, is_container);
     api["depends_on"] = json!({"job": "db", "condition": "healthy"});
-    let mut report = job("report", "exec sleep 1000", notes, is_container);
+    let mut report = job("report", "test -e ready && exec sleep 1000", notes, is_container);
+    report["depends_on"] = api["depends_on"].clone();
     report["type"] = "batch".into();
     report["restart"] = json!({"attempts": 1, "delay": "100ms"});
     for job in [db, api, report] {

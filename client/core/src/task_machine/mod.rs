@@ -187,7 +187,7 @@ pub fn step(state: TaskState, event: TaskEvent, rules: TaskPolicy<'_>, now: Now)
     match event {
         TaskEvent::Start if state.phase == Phase::Waiting => next_attempt(state),
         TaskEvent::Timer => match state.phase {
-            Phase::Backoff(until) if now.boot >= until => next_attempt(state),
+            Phase::Backoff(until) if now.boot >= until => retry(state),
             Phase::Backoff(until) => (state, vec![Effect::Timer(until)]),
             _ => unchanged(state),
         },
@@ -235,6 +235,14 @@ fn requeue(state: TaskState) -> Transition {
         _ => return unchanged(state),
     };
     (next, vec![Effect::Save, Effect::Report])
+}
+
+/// Ends a backoff. After a restart of Docker, the task returns to the start order, where [`crate::resume`] lets it wait
+/// for Docker and its dependencies. An earlier start would fail, and could use the last attempt.
+fn retry(state: TaskState) -> Transition {
+    let is_interrupted =
+        state.last_exit.as_ref().is_some_and(|exit| exit.reason == ExitReason::DockerRestarted);
+    if is_interrupted { requeue(state) } else { next_attempt(state) }
 }
 
 fn next_attempt(state: TaskState) -> Transition {

@@ -89,6 +89,21 @@ fn interruption_uses_an_attempt_of_a_batch_task_only() {
 }
 
 #[test]
+fn retry_after_a_restart_of_docker_returns_to_the_start_order() {
+    let rules = rules(JobType::Batch, &POLICY);
+    let events = vec![TaskEvent::Start, started(1), end(1, ExitReason::DockerRestarted, 2)];
+    let (state, _) = run(JobType::Batch, &POLICY, events);
+    assert_eq!(state.phase, Phase::Backoff(BootTime(1002)));
+
+    let (state, effects) = step(state, TaskEvent::Timer, rules, at(1002));
+    assert!(crate::resume::is_resuming(&state), "{state:?}");
+    assert_eq!(effects, [Effect::Save, Effect::Report]);
+
+    let (state, _) = step(state, TaskEvent::Start, rules, at(60_000));
+    assert_eq!((state.phase, state.attempt, state.restarts.used), (Phase::Starting, 2, 1));
+}
+
+#[test]
 fn exit_0_completes_batch_and_restarts_service() {
     let events = || vec![TaskEvent::Start, started(1), exit(1, 0, 2)];
     let (state, _) = run(JobType::Batch, &POLICY, events());
