@@ -19,4 +19,5 @@ pub mod process;
 pub mod proxy;
 mod resolv_conf;
 pub mod tables;
+pub mod tick;
 pub mod tunnel;

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use network::tick;
 use proto::ids::AllocId;
 use proto::model::BlockedStarts;
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::process::ProcessDriver;
 use super::{AttemptId, Driver as _};
@@ -28,8 +28,7 @@ pub(super) async fn run(driver: &ProcessDriver) -> Infallible {
     let (conditions, mut exits) = (driver.conditions(), driver.exits());
     // The dropped bytes of the last poll. The first poll finds only drops that an earlier agent could report.
     let mut known: Option<HashMap<AttemptId, u64>> = None;
-    let mut poll = interval(POLL_INTERVAL);
-    poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut poll = tick::interval(POLL_INTERVAL);
     loop {
         let report = |id: &AttemptId, bytes: u64| {
             if bytes > known.as_ref().and_then(|known| known.get(id)).copied().unwrap_or(0) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use client_core::names::local::Description;
 use network::control::{self, Condition, Event, Request, Settings};
 use network::tables::UnreportedTraffic;
+use network::tick;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pki::tls::Credentials;
@@ -21,7 +22,7 @@ use tokio::io::BufReader;
 use tokio::net::UnixStream;
 use tokio::net::unix::WriteHalf;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::catalog::SharedCatalog;
@@ -39,7 +40,7 @@ const HANG_TIMEOUT: Duration = PING_INTERVAL.saturating_mul(MAX_MISSED_PINGS);
 
 /// After this many pings, a new process no longer waits for allocations that have not found their tasks, which
 /// happens while Docker is down.
-const MAX_PINGS_BEFORE_SYNC: u32 = 3;
+const MAX_PINGS_BEFORE_SYNC: u32 = 4;
 
 /// The number of events that may wait while a request is being written.
 const EVENT_QUEUE: usize = 64;
@@ -182,8 +183,7 @@ impl<'s> Sender<'s> {
     ) -> io::Result<Infallible> {
         let mut catalog = inputs.catalog.subscribe();
         let mut table = inputs.allocs.table.subscribe();
-        let mut ticks = tokio::time::interval(PING_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = tick::interval(PING_INTERVAL);
         let mut missed_pings = 0;
 
         loop {

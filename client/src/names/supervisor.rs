@@ -12,13 +12,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use network::control::{self, Settings, Started};
+use network::tick;
 use proto::catalog::{Catalog, FLAPPING_LINK, UNREACHABLE_PREFIX};
 use proto::ids::AllocId;
 use proto::model::{Protocol, Route};
 use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use super::link::{Inputs, Link, Process};
 use crate::node::problems::{Conditions, Problem, Scoped};
@@ -257,7 +258,7 @@ impl Supervisor {
             let has_new_routes =
                 |catalog: &Catalog| catalog.ingress().map(Arc::as_ptr) != config.as_ref().map(Arc::as_ptr);
             // The timeout is the normal end.
-            timeout(REPORT_INTERVAL, catalog.wait_for(has_new_routes)).await.ok();
+            timeout_at(tick::next(REPORT_INTERVAL), catalog.wait_for(has_new_routes)).await.ok();
         }
     }
 }

@@ -10,13 +10,14 @@ use std::time::Duration;
 use client_core::forecast::DiskTrend;
 use client_core::node_conditions::{Disk, DiskProbe, certificate_expiring, disk_conditions};
 use futures::future::join_all;
+use network::tick;
 use pki::ca::EXPIRY_WARNING_THRESHOLD;
 use pki::tls::Credentials;
 use proto::model::{BlockedStarts, MonitoredKind, MonitoredResource};
 use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags};
 use rustix::io::Errno;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Observations;
 use super::problems::Conditions;
@@ -77,8 +78,11 @@ pub async fn monitor(
         let expiring = identity
             .and_then(|identity| certificate_expiring(identity.expires_at, EXPIRY_WARNING_THRESHOLD, now));
         observations.put(MonitoredKind::Certificate, expiring.into_iter().collect());
-        sleep(MIN_POLL_INTERVAL).await;
-        is_suspect = timeout(disk_usage.poll_interval(), conditions.disk_check_requested()).await.is_ok();
+
+        let earliest = Instant::now() + MIN_POLL_INTERVAL;
+        let due = tick::next(disk_usage.poll_interval());
+        is_suspect = timeout_at(due, conditions.disk_check_requested()).await.is_ok();
+        sleep_until(earliest).await;
     }
 }
 

@@ -25,6 +25,7 @@ use self::upstream::{read_frame, write_frame};
 use crate::callers::{Flow, Origin, Protocol};
 use crate::peers::Peers;
 use crate::tables::Tables;
+use crate::tick;
 
 /// The port is fixed, so that only one agent in a network namespace can bind it and manage the firewall rules.
 pub const PORT: u16 = 4653;
@@ -75,7 +76,7 @@ pub async fn serve(tables: Arc<Tables>, peers: Arc<Peers>, Sockets { udp, tcp }:
     let resolver = Arc::new(Resolver::new(tables, peers));
     let refresh = async {
         loop {
-            sleep(REFRESH_INTERVAL).await;
+            tick::wait(REFRESH_INTERVAL).await;
             resolver.refresh();
         }
     };

@@ -28,6 +28,7 @@ pub use self::rules::Ports;
 use self::rules::{Routing, TABLE};
 use self::sets::Sets;
 use crate::tables::{Addresses, Tables};
+use crate::tick;
 
 /// The name of the problem that the range overlaps a route.
 pub(crate) const RANGE_PROBLEM: &str = "service address range";
@@ -214,7 +215,7 @@ async fn maintain_table(
                     sleep(SETTLE_DELAY).await;
                 }
             }
-            () = sleep(HOST_INTERVAL) => {}
+            () = tick::wait(HOST_INTERVAL) => {}
         }
     }
 }

@@ -8,6 +8,7 @@ use proto::catalog::Catalog;
 use super::rules::REFUSED_UDP;
 use super::sets::Sets;
 use crate::tables::Tables;
+use crate::tick;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 const MAX_LISTED: usize = 5;
@@ -15,7 +16,7 @@ const MAX_LISTED: usize = 5;
 /// Keeps a problem raised while the rules have recently refused a datagram. Never returns.
 pub(super) async fn report_refused(tables: &Tables) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tick::wait(INTERVAL).await;
 
         // A missing table is reported by the task that installs it.
         if let Ok(keys) = Sets::open().and_then(|sets| sets.into_keys(REFUSED_UDP)) {

@@ -13,10 +13,11 @@ use proto::catalog::{FLAPPING_LINK, NodeEntry, UNREACHABLE_PREFIX};
 use proto::ids::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::Peers;
+use crate::tick;
 use crate::tunnel::{self, Announcement, Request, SETUP_TIMEOUT, Socket as _, Stream, within};
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -236,7 +237,7 @@ async fn detect_death(peers: &Peers, link: &Link) {
 async fn probe(link: &Link) {
     loop {
         let has_failed = link.status.lock().probe_error.is_some();
-        sleep(if has_failed { HEARTBEAT } else { PROBE_INTERVAL }).await;
+        tick::wait(if has_failed { HEARTBEAT } else { PROBE_INTERVAL }).await;
 
         let error = match link.address() {
             Some(address) => tunnel::dial(address).await.err(),
@@ -325,7 +326,7 @@ impl Peers {
                 Err(_) => break,
             }
             // After a timeout, the next announcement is a heartbeat.
-            timeout(HEARTBEAT, statuses.changed()).await.ok();
+            timeout_at(tick::next(HEARTBEAT), statuses.changed()).await.ok();
         }
 
         // Another link of the node may still work, for example after its reboot.

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::tables::{Addresses, Tables};
+use crate::tick;
 
 /// An address stays live for this long after it has lost its last candidate. A connection that arrives between the end
 /// of one copy and the start of another then waits instead of being refused.
@@ -338,7 +339,7 @@ impl Peers {
         self.passes.send_replace(is_settled);
         self.report_lost_copies(&state, &catalog);
 
-        state.expiring.values().map(|expiry| expiry.remove_at).fold(now + PASS_INTERVAL, Instant::min)
+        state.expiring.values().map(|expiry| expiry.remove_at).fold(tick::next(PASS_INTERVAL), Instant::min)
     }
 
     fn publish_live(&self, state: &State, catalog: &Catalog) {

@@ -16,7 +16,7 @@ use pki::tls::{Credentials, Trust};
 use rustix::fs::{Mode, OFlags};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use self::allocs::Allocs;
@@ -25,6 +25,7 @@ use self::sockets::{PROXY_PORT, Sockets};
 use crate::control::{self, Request, Settings, Started};
 use crate::proxy::Proxy;
 use crate::tables::Tables;
+use crate::tick;
 use crate::{dns, firewall, ingress};
 
 /// More threads would cost memory, and this many saturate a 10 Gbit/s link.
@@ -309,7 +310,7 @@ impl Process {
             }
 
             truncate_large_log();
-            self.quit.run_until_cancelled(timeout(CHECK_INTERVAL, agents.changed())).await;
+            self.quit.run_until_cancelled(timeout_at(tick::next(CHECK_INTERVAL), agents.changed())).await;
         }
         "the agent has requested it"
     }

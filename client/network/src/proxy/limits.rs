@@ -11,9 +11,10 @@ use parking_lot::Mutex;
 use pool::Pool;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::tables::Tables;
+use crate::tick;
 
 /// The maximum number of outgoing connections, of incoming ones to names, and of incoming ones to routes.
 const MAX_CONNECTIONS: u64 = 32_768;
@@ -76,7 +77,7 @@ pub(crate) async fn report_pools(pools: &[&Pool], tables: &Tables) {
             let message = pool.exhausted().map(|exhausted| exhausted.to_string());
             tables.set_problem(&format!("limit on {}", pool.name()), message);
         }
-        sleep(REPORT_INTERVAL).await;
+        tick::wait(REPORT_INTERVAL).await;
     }
 }
 

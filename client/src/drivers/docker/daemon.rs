@@ -9,6 +9,7 @@ use bollard::errors::Error;
 use bollard::models::{SystemInfoCgroupDriverEnum, SystemInfoCgroupVersionEnum};
 use bollard::{API_DEFAULT_VERSION, Docker};
 use executor::clock;
+use network::tick;
 use parking_lot::Mutex;
 use proto::model::BlockedStarts;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -289,7 +290,7 @@ impl Daemon {
     async fn poll(&self) {
         loop {
             self.probe().await.ok();
-            tokio::time::sleep(DOCKER_POLL_INTERVAL).await;
+            tick::wait(DOCKER_POLL_INTERVAL).await;
         }
     }
 

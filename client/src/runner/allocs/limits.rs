@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use network::tick;
 use pool::{Exhausted, Owner};
 
 use super::manager::Handle;
@@ -30,6 +31,6 @@ pub async fn monitor(context: Arc<Context>, manager: Handle) -> Infallible {
             raised.push(name);
         }
         previous.iter().filter(|name| !raised.contains(name)).for_each(|name| context.conditions.clear(name));
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tick::wait(POLL_INTERVAL).await;
     }
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use client_core::assignments::{self, Action, AssignmentUpdate, Decision, ForeignClusterError, Position};
 use client_core::oom::OomReports;
 use client_core::task_machine::TaskEvent;
+use network::tick;
 use proto::ids::{AllocId, ClusterEpoch, Revision};
 use proto::model::{AllocState, AllocStatus};
 use proto::time::BootTime;
 use tokio::sync::{mpsc, watch};
-use tokio::time::MissedTickBehavior;
 
 use super::alloc::{self, Message as ToAlloc, Shared};
 use super::alloc_handle;
@@ -151,8 +151,7 @@ impl Manager {
         let token = self.shared.token.clone();
         let mut sweep = tokio::time::interval(self.sweep_interval);
         let mut gc = tokio::time::interval(GC_INTERVAL);
-        let mut save = tokio::time::interval(SAVE_RETRY);
-        save.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut save = tick::interval(SAVE_RETRY);
         let (mut driver_alive, mut is_gc_due) = (true, false);
         loop {
             tokio::select! {
@@ -437,7 +436,7 @@ impl Manager {
         self.spawn_background(async move {
             let mut reports = OomReports::default();
             loop {
-                tokio::time::sleep(OOM_POLL_INTERVAL).await;
+                tick::wait(OOM_POLL_INTERVAL).await;
                 // The driver reports its own outages, and the counts are cumulative.
                 let Ok(running) = shared.tasks.driver.oom_kills().await else { continue };
                 let Some(manager) = manager.upgrade() else { return };
