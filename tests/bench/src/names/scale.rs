@@ -183,16 +183,13 @@ fn recovery(cluster: &mut Cluster, label: &str, disturb: impl FnOnce(&mut Cluste
     let start = Instant::now();
     let mut settled_after = Duration::ZERO;
     while start.elapsed() < settled_after + STABLE_FOR {
-        if !all_are(cluster, "node", ("liveness", "up")) || !all_are(cluster, "status", ("health", "healthy"))
-        {
+        let unsettled = check_all(cluster, "node", ("liveness", "up"))
+            .and_then(|()| check_all(cluster, "status", ("health", "healthy")));
+        if let Err(reason) = unsettled {
             settled_after = start.elapsed();
-        }
-        if settled_after > LIMIT {
-            return Err(format!(
-                "{label}: the cluster has not settled:\n{}",
-                cluster.run(&["status"]).stdout
-            )
-            .into());
+            if settled_after > LIMIT {
+                return Err(format!("{label}: the cluster has not settled: {reason}").into());
+            }
         }
         wait::sleep(Duration::from_secs(1))?;
     }
@@ -204,10 +201,16 @@ fn recovery(cluster: &mut Cluster, label: &str, disturb: impl FnOnce(&mut Cluste
     Ok([time, ended])
 }
 
-fn all_are(cluster: &Cluster, command: &str, (key, value): (&str, &str)) -> bool {
+/// Checks that a field has this value in every item that the command lists. The error shows an item that differs.
+fn check_all(cluster: &Cluster, command: &str, (key, value): (&str, &str)) -> Result<(), String> {
     let output = cluster.run(&[command, "--json"]);
-    output.code == 0
-        && output.json()["items"].as_array().is_some_and(|items| items.iter().all(|item| item[key] == value))
+    if output.code != 0 {
+        return Err(format!("`minijob {command}` has failed: {}", output.stderr));
+    }
+
+    let list = output.json();
+    let items = list["items"].as_array().ok_or("the list has no items")?;
+    items.iter().find(|item| item[key] != value).map_or(Ok(()), |item| Err(item.to_string()))
 }
 
 fn task_pids(cluster: &Cluster) -> BTreeSet<u32> {
