@@ -49,10 +49,17 @@ fn audit_stream_has_changes_exec_and_denials_once_each_across_a_leader_crash() {
     run(&cluster, &["exec", "web", "--", "echo", "a b", &token], "", 0);
     run(&cluster, &["--token", &token, "stop", "default/web"], "", 5);
     run(&cluster, &["--token", &token, "audit"], "", 5);
-    run(&cluster, &["--token", "0123456789abcdef0123456789abcdef", "export", "web"], "", 5);
+    let unknown_token = "0123456789abcdef0123456789abcdef";
+    run(&cluster, &["--token", unknown_token, "export", "web"], "", 5);
     for action in ["Control/StopJob", "Control/ListAudit", "Control/ExportJob"] {
         wait_for(action, "denied");
     }
+
+    // A follower repeats a batch of denials whose confirmation is lost with the leader. It sends one batch at a time, so
+    // a later batch shows that it has received the earlier confirmations.
+    run(&cluster, &["--token", unknown_token, "node"], "", 5);
+    wait_for("Control/ListNodes", "denied");
+
     cluster.kill(leader);
     run(&cluster, &["stop", "web"], "", 0);
     let entries = wait_for("job stop", "ok");
