@@ -81,7 +81,8 @@ pub struct LinkStatus {
     pub is_leaving: bool,
 }
 
-/// Maintains a session with the leader until the agent stops.
+/// Maintains a session with the leader until the agent stops. No error of a session ends the attempts to reconnect,
+/// because an agent that runs without them would stay lost.
 pub async fn run(context: SessionContext, link: watch::Sender<LinkStatus>) {
     let mut selector = ServerSelector::new(context.servers.all());
     let dial = |server| open_stream(&context.dialer, server);
@@ -106,9 +107,6 @@ pub async fn run(context: SessionContext, link: watch::Sender<LinkStatus>) {
             };
             selector.set_servers(context.servers.all());
             match reason {
-                Disconnect::Stopped => {
-                    return report_disconnect(&Disconnect::Stopped, &server, &context.dialer, &link);
-                }
                 reason @ Disconnect::NotAdmitted(_) => {
                     on_disconnect(&mut selector, &server, reason);
                     tokio::time::sleep(ADMISSION_RETRY).await;
@@ -358,7 +356,8 @@ impl Session {
                 due.send_replace(last_message + interval + RESPONSE_GRACE);
             }
             let invalid = |_| Disconnect::Protocol("assignment set has no position");
-            let queue = |update| updates.send(update).map_err(|_| Disconnect::Stopped);
+            // The task that applies the updates ends if the server has closed the stream, which may have unread messages.
+            let queue = |update| updates.send(update).map_err(|_| Disconnect::Closed);
             match message.kind {
                 Some(Down::Complete(set)) => {
                     let set = assignments::complete_from_wire(set).map_err(invalid)?;

@@ -240,6 +240,23 @@ async fn increment_with_wrong_base_triggers_full_sync_request() {
     until_state(&fixture.agent, 2, AllocState::Running).await;
 }
 
+/// A starved agent still has messages to read after the server has closed the session, and cannot answer them.
+#[tokio::test]
+async fn agent_reconnects_after_a_session_that_closes_with_unread_assignments() {
+    let mut fixture = fixture().await;
+    let (peer, _) = fixture.server.registered(1, 10).await;
+    peer.complete(1, 10, vec![run(1)]).await;
+    for revision in 11..300 {
+        // The gap makes the agent request the full set.
+        if revision != 200 {
+            peer.increment(revision - 1, revision, Vec::new()).await;
+        }
+    }
+    drop(peer);
+
+    fixture.server.registered(1, 300).await;
+}
+
 #[tokio::test]
 async fn lagging_server_cannot_stop_allocations() {
     let mut fixture = fixture().await;
