@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::errors::Error;
-use bollard::models::{SystemInfoCgroupDriverEnum, SystemInfoCgroupVersionEnum};
+use bollard::models::{SystemInfo, SystemInfoCgroupDriverEnum, SystemInfoCgroupVersionEnum};
 use bollard::{API_DEFAULT_VERSION, Docker};
 use executor::clock;
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
 use network::tick;
 use parking_lot::Mutex;
 use proto::model::BlockedStarts;
@@ -43,6 +45,9 @@ const MIN_CONNECTION_AGE: Duration = Duration::from_secs(1);
 /// Docker 20.10 closes a connection after five idle minutes, which would look like a restart.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The message after any timeout. It names no duration, because each new message makes the node register again.
+const TIMED_OUT: &str = "timed out";
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Status {
     Up {
@@ -65,6 +70,9 @@ pub struct Daemon {
     pub(super) socket: PathBuf,
     /// A client with a negotiated API version. `None` if the last request found the daemon unavailable.
     client: Mutex<Option<Docker>>,
+    /// The connection attempt in progress, which all callers share. With socket activation, a starting daemon would
+    /// have to process every attempt that a caller has abandoned.
+    handshake: Mutex<Option<Handshake>>,
     status: watch::Sender<Status>,
     outage: Mutex<Outage>,
     /// The daemon's data directory. `None` until it has responded once.
@@ -89,6 +97,8 @@ struct Outage {
     live_restore: bool,
 }
 
+type Handshake = Shared<BoxFuture<'static, Result<(Docker, SystemInfo), Unavailable>>>;
+
 impl Daemon {
     /// Creates a handle without connecting.
     pub fn new(socket: &Path) -> Daemon {
@@ -96,6 +106,7 @@ impl Daemon {
         Daemon {
             socket: socket.to_owned(),
             client: Mutex::new(None),
+            handshake: Mutex::default(),
             status: watch::Sender::new(initial),
             outage: Mutex::default(),
             root: Mutex::default(),
@@ -150,8 +161,8 @@ impl Daemon {
         let Some(client) = cached else { return self.connect(HANG_TIMEOUT).await.map(drop) };
         match timeout(HANG_TIMEOUT, client.ping()).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(self.mark_unavailable(&self.describe(&error))),
-            Err(_) => Err(self.mark_unavailable(&format!("timed out after {HANG_TIMEOUT:?}"))),
+            Ok(Err(error)) => Err(self.mark_unavailable(&describe(&self.socket, &error))),
+            Err(_) => Err(self.mark_unavailable(TIMED_OUT)),
         }
     }
 
@@ -187,44 +198,53 @@ impl Daemon {
         !self.has_live_restore() && self.uptime() <= Some(age)
     }
 
-    /// Connects and negotiates the API version. Old daemons do not support new versions, and new daemons
-    /// reject old ones.
+    /// Waits up to `limit` for a connection.
     async fn connect(&self, limit: Duration) -> Result<Docker, Unavailable> {
-        let handshake = async {
-            // Upper limit for any single request. It does not apply to streams.
-            let seconds = DOCKER_TIMEOUT.as_secs() * 24;
-            let client =
-                Docker::connect_with_unix(&self.socket.display().to_string(), seconds, API_DEFAULT_VERSION)?;
-            let client = client.negotiate_version().await?;
-            let info = client.info().await?;
-            Ok::<_, Error>((client, info))
-        };
-        match timeout(limit, handshake).await {
-            Ok(Ok((client, info))) => {
-                let mut outage = self.outage.lock();
-                *outage = Outage {
-                    is_ongoing: false,
-                    ended: outage.is_ongoing.then(Instant::now).or(outage.ended),
-                    live_restore: info.live_restore_enabled == Some(true),
-                };
-                drop(outage);
-                *self.cgroups.lock() =
-                    CgroupSetup { driver: info.cgroup_driver, version: info.cgroup_version };
-                *self.root.lock() = info.docker_root_dir.map(PathBuf::from);
-                *self.client.lock() = Some(client.clone());
-                self.set_status(Status::Up { version: info.server_version.unwrap_or_default() });
-                Ok(client)
-            }
-            Ok(Err(error)) => self.handle_failed_connection(&self.describe(&error)),
-            Err(_) => self.handle_failed_connection(&format!("timed out after {limit:?}")),
+        if let Ok(result) = timeout(limit, self.join_handshake()).await {
+            return result;
         }
+
+        // Another caller may have connected at the last moment. This one must not begin a second outage.
+        let connected = self.client.lock().clone();
+        connected.ok_or_else(|| self.mark_unavailable(TIMED_OUT))
     }
 
-    /// Marks the daemon as unavailable, unless another caller has connected in the meantime. Attempts overlap while a
-    /// daemon starts, and one that fails late must not begin a second outage.
-    fn handle_failed_connection(&self, message: &str) -> Result<Docker, Unavailable> {
-        let connected = self.client.lock().clone();
-        connected.ok_or_else(|| self.mark_unavailable(message))
+    /// Waits for the connection attempt in progress, or for a new one. Cancel safe.
+    async fn join_handshake(&self) -> Result<Docker, Unavailable> {
+        let attempt = {
+            let mut pending = self.handshake.lock();
+            if let Some(client) = self.client.lock().clone() {
+                return Ok(client);
+            }
+            pending.get_or_insert_with(|| handshake(self.socket.clone()).boxed().shared()).clone()
+        };
+
+        let result = attempt.clone().await;
+
+        // Only the first caller records the result. For a later one, it may be outdated.
+        let mut pending = self.handshake.lock();
+        if pending.take_if(|pending| pending.ptr_eq(&attempt)).is_some() {
+            match &result {
+                Ok((client, info)) => self.mark_available(client.clone(), info),
+                Err(error) => drop(self.mark_unavailable(&error.message)),
+            }
+        }
+        result.map(|(client, _)| client)
+    }
+
+    fn mark_available(&self, client: Docker, info: &SystemInfo) {
+        let mut outage = self.outage.lock();
+        *outage = Outage {
+            is_ongoing: false,
+            ended: outage.is_ongoing.then(Instant::now).or(outage.ended),
+            live_restore: info.live_restore_enabled == Some(true),
+        };
+        drop(outage);
+
+        *self.cgroups.lock() = CgroupSetup { driver: info.cgroup_driver, version: info.cgroup_version };
+        *self.root.lock() = info.docker_root_dir.as_ref().map(PathBuf::from);
+        *self.client.lock() = Some(client);
+        self.set_status(Status::Up { version: info.server_version.clone().unwrap_or_default() });
     }
 
     /// Marks the daemon as unavailable and returns the corresponding error.
@@ -247,7 +267,7 @@ impl Daemon {
             error @ (Error::JsonDataError { .. } | Error::DockerContainerWaitError { .. }) => {
                 Ok(ApiError { status: 500, message: error.to_string() })
             }
-            error => Err(self.mark_unavailable(&self.describe(&error))),
+            error => Err(self.mark_unavailable(&describe(&self.socket, &error))),
         }
     }
 
@@ -264,7 +284,7 @@ impl Daemon {
             if let Some(client) = cached
                 && timeout(HANG_TIMEOUT, client.version()).await.is_err()
             {
-                self.mark_unavailable(&format!("timed out after {HANG_TIMEOUT:?}"));
+                self.mark_unavailable(TIMED_OUT);
             }
         }
     }
@@ -304,17 +324,35 @@ impl Daemon {
             differs
         });
     }
+}
 
-    /// Describes a connection error by its root cause, or with an installation hint if the socket is missing.
-    fn describe(&self, error: &Error) -> String {
-        let socket = self.socket.display();
-        if !self.socket.exists() {
-            return format!(
-                "{socket} not found; start Docker, or install it, for example Debian's docker.io package"
-            );
-        }
-        format!("{socket}: {}", proto::error::root_cause(error))
+/// Connects and negotiates the API version, within [`HANG_TIMEOUT`]. Old daemons do not support new versions, and new
+/// daemons reject old ones.
+async fn handshake(socket: PathBuf) -> Result<(Docker, SystemInfo), Unavailable> {
+    let negotiate = async {
+        // Upper limit for any single request. It does not apply to streams.
+        let seconds = DOCKER_TIMEOUT.as_secs() * 24;
+        let client = Docker::connect_with_unix(&socket.display().to_string(), seconds, API_DEFAULT_VERSION)?;
+        let client = client.negotiate_version().await?;
+        let info = client.info().await?;
+        Ok((client, info))
+    };
+
+    match timeout(HANG_TIMEOUT, negotiate).await {
+        Ok(result) => result.map_err(|error| Unavailable { message: describe(&socket, &error) }),
+        Err(_) => Err(Unavailable { message: TIMED_OUT.to_owned() }),
     }
+}
+
+/// Describes a connection error by its root cause, or with an installation hint if the socket is missing.
+fn describe(socket: &Path, error: &Error) -> String {
+    let path = socket.display();
+    if !socket.exists() {
+        return format!(
+            "{path} not found; start Docker, or install it, for example Debian's docker.io package"
+        );
+    }
+    format!("{path}: {}", proto::error::root_cause(error))
 }
 
 async fn ping_until_closed(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
@@ -386,6 +424,23 @@ mod tests {
 
         assert!(result.is_ok(), "{result:?}");
         assert_eq!(daemon.uptime(), Some(Duration::MAX));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_share_one_attempt_and_one_message_while_the_daemon_starts() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let socket = dir.path().join("docker.sock");
+        let backlog = std::os::unix::net::UnixListener::bind(&socket).expect("a socket");
+        backlog.set_nonblocking(true).expect("a socket");
+        let daemon = Daemon::new(&socket);
+
+        let retry = async || [daemon.client().await.map(drop), daemon.client().await.map(drop)];
+        let (callers, probe) =
+            tokio::join!(futures::future::join_all((0..10).map(|_| retry())), daemon.probe());
+
+        assert!(probe.is_err());
+        assert!(callers.iter().flatten().all(|result| *result == probe), "{callers:?}");
+        assert_eq!(backlog.incoming().map_while(Result::ok).count(), 1);
     }
 
     #[tokio::test]
