@@ -58,6 +58,8 @@ const MAX_BROKEN_ROUNDS: u32 = 3;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the answer to a ping before the client tries the next server.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a stream that cannot move to another server. It outlasts a short outage of a wireless network or a VPN.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A connection to one server that authenticates each request.
 pub type Client = InterceptedService<Channel, Bearer>;
@@ -94,6 +96,7 @@ pub struct Servers {
     /// Whether stale reads from a follower are allowed.
     stale: bool,
     reuses_connections: bool,
+    keepalive_timeout: Duration,
     /// The most recently used connection and the index of its server in `addresses`.
     current: Mutex<Option<(usize, Client)>>,
 }
@@ -166,6 +169,12 @@ impl Servers {
         Self { reuses_connections: false, ..self }
     }
 
+    /// Keeps a stalled connection for 15 seconds instead of 2, because closing it would end the remote command.
+    #[must_use]
+    pub fn with_stall_tolerance(self) -> Self {
+        Self { keepalive_timeout: STALL_TIMEOUT, ..self }
+    }
+
     /// Returns the path of the token file, if the token was read from one and is not from `token create`.
     #[must_use]
     pub fn token_file(&self) -> Option<&Path> {
@@ -229,6 +238,7 @@ impl Servers {
             context,
             stale,
             reuses_connections: true,
+            keepalive_timeout: KEEPALIVE_TIMEOUT,
             current: Mutex::new(None),
         })
     }
@@ -365,7 +375,7 @@ impl Servers {
             .connect_timeout(connect_timeout)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT);
+            .keep_alive_timeout(self.keepalive_timeout);
         let channel = match (&self.key_connector, &self.trust, &self.pinned_ca) {
             (Some(keys), ..) => connect_with_key(endpoint, keys, address).await?,
             (_, Some(trust), _) if address.is_secure() => connect_with_ca(endpoint, trust, address).await?,

@@ -94,6 +94,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     let has_input = args.interactive;
     with_servers(global, async |servers| {
+        let servers = servers.with_stall_tolerance();
         let (input, mut output) = if args.new {
             let (input, mut output) = open_one_off(&servers, args, global).await?;
             // The terminal is not raw yet, so Ctrl-C can interrupt an image pull.
@@ -125,6 +126,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// Connects the standard streams to a request that runs no command, such as an export.
 pub(super) fn pipe(global: &Global, start: v1::ExecStart, has_input: bool) -> Result<Exit, Failure> {
     with_servers(global, async |servers| {
+        let servers = servers.with_stall_tolerance();
         let (input, mut output) = open(&servers, start).await?;
         if let Some(end) = wait_for_start(&mut output, Stderr::new(global)).await? {
             return exit_status(end);

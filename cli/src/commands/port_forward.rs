@@ -102,7 +102,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let summary = format!("forwarding {address} to {}:{port}; press Ctrl-C to stop", args.target);
         Out::new(global).report(&serde_json::json!({"address": address}), &summary)?;
 
-        let servers = servers.with_separate_connections();
+        let servers = servers.with_separate_connections().with_stall_tolerance();
         Err(serve(listener, &servers, &start, Stderr::new(global)).await.into())
     })
 }

@@ -48,7 +48,8 @@ const SEND_BUFFER_BYTES: usize = 32 << 10;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Time between HTTP/2 pings on an idle connection. Agents send heartbeats more often than this.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
-const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the answer to a ping. A short outage of a client's network must not end its `exec` command.
+const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Tracks whether a connection has authenticated. Until it does, it counts against its address and has a deadline.
 #[derive(Debug)]

@@ -117,6 +117,33 @@ fn exec_command_dies_with_agent_but_task_survives() {
     assert!(process::is_alive(task[0]), "the task must keep running");
 }
 
+/// Freezes one end of a running `exec` command's connection, as an outage of the network would.
+fn expect_command_to_survive(stall: Duration, frozen_pid: impl Fn(&Cluster, &Child) -> u32) {
+    let cluster = Cluster::start_with_long_timeout(1);
+    cluster.serve("web", 1, "exec sleep 1000");
+    let mut client = exec(&cluster, &["-i", "web", "--", "sh", "-c", "echo $$ $$; read line; exit 7"]);
+    read_pids(&mut client);
+
+    let pid = frozen_pid(&cluster, &client);
+    process::signal(pid, Signal::SIGSTOP);
+    std::thread::sleep(stall);
+    process::signal(pid, Signal::SIGCONT);
+
+    let result: CommandOutput = client.wait_with_output().expect("wait for exit").into();
+    assert_eq!(result.code, 7, "{result:?}");
+}
+
+#[test]
+fn exec_command_survives_a_stalled_server() {
+    expect_command_to_survive(Duration::from_secs(5), |cluster, _| cluster.server_pid());
+}
+
+/// The server pings an idle client after 15 seconds, so this client answers 8 seconds late.
+#[test]
+fn exec_command_survives_a_stalled_client() {
+    expect_command_to_survive(Duration::from_secs(23), |_, client| client.id());
+}
+
 /// With `-t`, the command gets a terminal that follows the client's window size, and receives Ctrl-C. The
 /// client's terminal is restored afterwards.
 #[test]

@@ -224,13 +224,10 @@ fn one_off_task_reaches_other_nodes_after_an_election() {
     let mut lines = BufReader::new(task.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
     assert_eq!(lines.next().as_deref(), Some("started"));
 
-    // The CLI leaves a server that is silent for two seconds, and an election can take longer. It is therefore frozen too.
     let other = cluster.user_via(cluster.others(leader)[0]);
-    support::process::signal(task.id(), Signal::SIGSTOP);
     cluster.hosts[leader].freeze_server(true);
     let changed = other.run(&["operator", "settings", "set", "node_timeout=3m"]);
     cluster.hosts[leader].freeze_server(false);
-    support::process::signal(task.id(), Signal::SIGCONT);
     assert_eq!(changed.code, 0, "{changed:?}");
 
     // Only a node that is connected to the new leader checks its callers.
