@@ -1,11 +1,15 @@
 //! Restarts of the daemons, of Docker and of the machine.
 
+use std::time::{Duration, Instant};
+
 use crate::job::{BOTH, IDLE, both, container, process};
 use crate::machine::Machine;
 use crate::minijob::RAISE_TIMEOUTS;
 
 const NO_RETRY: &str = "restart: {attempts: 0, on_exhausted: fail}";
 const RESTARTED: &str = "node_restarted firing";
+/// A restart of Docker that takes less time ends well before the 40 seconds after which it counts as an outage.
+const QUICK_DOCKER_RESTART: Duration = Duration::from_secs(30);
 
 #[test]
 #[ignore = "needs the virtual machine of `tests/run --long vm`"]
@@ -73,9 +77,15 @@ fn services_return_in_order_after_a_power_cut() {
 fn containers_return_in_order_after_a_restart_of_docker() {
     let machine = start_shop();
     let worker = machine.wait_task("worker", 1);
+    let started = Instant::now();
     machine.run_ok("systemctl restart docker");
-    expect_recovery(&machine, &["db", "api"], "Docker restarted", &[RESTARTED]);
+    let is_quick = started.elapsed() < QUICK_DOCKER_RESTART;
+    expect_restarts(&machine, &["db", "api"], "Docker restarted");
     assert_eq!(machine.wait_task("worker", 1)["pid"], worker["pid"]);
+
+    // An emulated Docker can take so long that its outage has alerts of its own. Those must be resolved again.
+    let outage_kinds: &[&str] = if is_quick { &[] } else { &["node_condition", "job_down"] };
+    expect_resolved_notifications(&machine, outage_kinds);
 
     // With `live-restore`, a restart interrupts nothing.
     let containers = || ["db", "api"].map(|job| machine.wait_task(job, 2)["pid"].clone());
@@ -117,6 +127,15 @@ fn start_shop() -> Machine {
 }
 
 fn expect_recovery(machine: &Machine, services: &[&str], cause: &str, notified: &[&str]) {
+    expect_restarts(machine, services, cause);
+    assert_eq!(machine.wait_notified(notified.len()), notified);
+    for job in services {
+        let status = machine.json(&format!("status {job}"));
+        assert_eq!(status["health"], "healthy", "{status}");
+    }
+}
+
+fn expect_restarts(machine: &Machine, services: &[&str], cause: &str) {
     for job in services {
         assert_eq!(machine.wait_task(job, 2)["restart_attempt"], 1, "{job} uses no attempt");
         machine.wait_json(&format!("status {job}"), |status| status["health"] == "healthy");
@@ -126,9 +145,22 @@ fn expect_recovery(machine: &Machine, services: &[&str], cause: &str, notified: 
     let interrupted = events.matches(&format!("ended: interrupted, because {cause}")).count();
     assert_eq!(interrupted, services.len() + 1, "{events}");
     machine.wait_until("minijob alert history", |history| history.contains("s1"));
-    assert_eq!(machine.wait_notified(notified.len()), notified);
-    for job in services {
-        let status = machine.json(&format!("status {job}"));
-        assert_eq!(status["health"], "healthy", "{status}");
+}
+
+/// Expects one notification of the restart. Each other alert must be one of `kinds`, fire once and be resolved.
+fn expect_resolved_notifications(machine: &Machine, kinds: &[&str]) {
+    let mut notified = machine.wait_notified(1);
+    loop {
+        let mut expected = vec![RESTARTED.to_owned()];
+        for kind in kinds.iter().filter(|kind| notified.contains(&format!("{kind} firing"))) {
+            expected.extend([format!("{kind} firing"), format!("{kind} resolved")]);
+        }
+
+        if notified.len() >= expected.len() {
+            notified.sort();
+            expected.sort();
+            return assert_eq!(notified, expected);
+        }
+        notified = machine.wait_notified(expected.len());
     }
 }
