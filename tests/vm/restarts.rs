@@ -86,6 +86,7 @@ fn containers_return_in_order_after_a_restart_of_docker() {
     // An emulated Docker can take so long that its outage has alerts of its own. Those must be resolved again.
     let outage_kinds: &[&str] = if is_quick { &[] } else { &["node_condition", "job_down"] };
     expect_resolved_notifications(&machine, outage_kinds);
+    assert_healthy(&machine, &["db", "api"]);
 
     // With `live-restore`, a restart interrupts nothing.
     let containers = || ["db", "api"].map(|job| machine.wait_task(job, 2)["pid"].clone());
@@ -129,6 +130,10 @@ fn start_shop() -> Machine {
 fn expect_recovery(machine: &Machine, services: &[&str], cause: &str, notified: &[&str]) {
     expect_restarts(machine, services, cause);
     assert_eq!(machine.wait_notified(notified.len()), notified);
+    assert_healthy(machine, services);
+}
+
+fn assert_healthy(machine: &Machine, services: &[&str]) {
     for job in services {
         let status = machine.json(&format!("status {job}"));
         assert_eq!(status["health"], "healthy", "{status}");
