@@ -130,13 +130,15 @@ proptest! {
                     prop_assert_eq!(nodes.len(), active.len(), "{}.{} is twice on a node", key, name);
                     let Some(memory) = record.group(name) else { continue };
                     let is_held = memory.wait.as_ref().is_some_and(|wait| wait.message.starts_with("waiting for"));
+                    let empty_slots = BTreeMap::from_iter(reference::empty_slots(&after.state, record, name));
                     for node in available_nodes(after, record, name, record.current().version) {
                         let slot = memory.node_slots.slot_of(node);
                         let has_ended = slot.is_some_and(|slot| {
                             memory.done.contains(&slot) || memory.failed.contains_key(&slot)
                         });
                         // During a deployment, a slot may receive the fallback, or nothing if its version has failed.
-                        let version = record.slot_version(name, slot.unwrap_or(u32::MAX));
+                        let index = slot.or(empty_slots.get(&node).copied()).unwrap_or(u32::MAX);
+                        let version = record.slot_version(name, index);
                         let fits = version.is_some_and(|it| available_nodes(after, record, name, it.version).contains(&node));
                         let is_here = here.iter().any(|alloc| alloc.node == node);
                         let is_held = is_held || reference::awaits_removed_writer(&after.state, record, name, Some(node));

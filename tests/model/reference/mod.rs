@@ -26,6 +26,7 @@ use capacity::ClusterCapacity;
 use holds::Holds;
 use rank::Ranking;
 use reconcile::{GroupDiff, SlotRequest};
+pub use reconcile_system::empty_slots;
 pub use reservations::{Reservations, update_reservations};
 use rules::Rules;
 pub use volumes::awaits_removed_writer;

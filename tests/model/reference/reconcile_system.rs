@@ -15,19 +15,10 @@ pub fn of(state: &State, record: &JobRecord, group: &str) -> GroupDiff {
     let is_unsuitable = |alloc: &Alloc| !rules.allow(&state.nodes.get(&alloc.node).unwrap().identity);
     allocs.stop(is_unsuitable, &mut diff);
     let memory = record.group(group).cloned().unwrap_or_default();
-    let slot_of = |node: NodeId| memory.node_slots.slot_of(node);
     let occupied = allocs.active.len() + allocs.stopping.len();
     let lacking = lacking_nodes(state, record, group, &allocs);
     let may_deploy = allocs.stop_outdated(state, record, group, occupied + lacking.len(), &mut diff);
-    let mut taken: BTreeSet<u32> = memory.node_slots.iter().map(|(_, slot)| slot).collect();
-    let all = state.allocs.iter().map(|(_, alloc)| alloc);
-    let of_group =
-        all.filter(|alloc| *alloc.job == *record.key && *alloc.group == *group && !alloc.is_terminal());
-    taken.extend(of_group.map(|alloc| alloc.index));
-    for node in lacking_nodes(state, record, group, &allocs) {
-        // Use the node's own slot, or the lowest free one.
-        let index = slot_of(node).unwrap_or_else(|| (0u32..).find(|index| !taken.contains(index)).unwrap());
-        taken.insert(index);
+    for (node, index) in empty_slots(state, record, group) {
         let may_begin =
             memory.failed.get(&index).is_none_or(|slot| slot.due.is_some_and(|due| due <= state.now));
         if may_begin {
@@ -38,6 +29,25 @@ pub fn of(state: &State, record: &JobRecord, group: &str) -> GroupDiff {
         diff.block_first_starts(state, record, group);
     }
     diff
+}
+
+/// Returns the nodes that need an occupant, each with its own slot or else the lowest free one.
+pub fn empty_slots(state: &State, record: &JobRecord, group: &str) -> Vec<(NodeId, u32)> {
+    let memory = record.group(group).cloned().unwrap_or_default();
+    let mut taken: BTreeSet<u32> = memory.node_slots.iter().map(|(_, slot)| slot).collect();
+    let all = state.allocs.iter().map(|(_, alloc)| alloc);
+    let of_group =
+        all.filter(|alloc| *alloc.job == *record.key && *alloc.group == *group && !alloc.is_terminal());
+    taken.extend(of_group.map(|alloc| alloc.index));
+
+    let mut slots = Vec::new();
+    for node in lacking_nodes(state, record, group, &GroupAllocs::of(state, record, group)) {
+        let lowest_free = (0u32..).find(|index| !taken.contains(index)).unwrap();
+        let index = memory.node_slots.slot_of(node).unwrap_or(lowest_free);
+        taken.insert(index);
+        slots.push((node, index));
+    }
+    slots
 }
 
 /// Returns the nodes that need an occupant, sorted by name.
