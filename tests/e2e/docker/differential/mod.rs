@@ -276,7 +276,7 @@ fn project_moves_to_minijob_and_back() {
 
 /// Both commands return when all services are healthy.
 #[test]
-#[ignore = "compares timings, which needs an idle machine: tests/run --long peers"]
+#[ignore = "compares timings, which needs an idle machine: tests/run --long timings"]
 fn starting_and_changing_take_no_longer_than_under_compose() {
     let [compose, minijob] = [Tool::Compose, Tool::Minijob].map(|tool| {
         let mut times = Vec::new();
