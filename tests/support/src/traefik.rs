@@ -5,6 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use serde_json::json;
+use tempfile::NamedTempFile;
 
 use crate::consul::Consul;
 use crate::daemon::Daemon;
@@ -19,6 +21,7 @@ const ROUTE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Traefik {
     addr: String,
     daemon: Option<Daemon>,
+    _certificate: NamedTempFile,
 }
 
 impl Traefik {
@@ -44,8 +47,13 @@ impl Traefik {
         command.arg(format!("--entryPoints.web.address={addr}"));
         command.arg(format!("--providers.consulCatalog.endpoint.address={}", consul.addr()));
         command.args(["--providers.consulCatalog.exposedByDefault=false", "--global.checkNewVersion=false"]);
+
+        let certificate = default_certificate();
+        command.arg(format!("--providers.file.filename={}", certificate.path().display()));
+        command.arg("--providers.file.watch=false");
+
         command.args(["--log.filePath=/dev/stderr", "--log.noColor=true"]).args(flags);
-        Self { addr, daemon: Some(Daemon::spawn(command)) }
+        Self { addr, daemon: Some(Daemon::spawn(command)), _certificate: certificate }
     }
 
     /// Returns the service tags that route the requests for `NAME.example` to a service.
@@ -73,6 +81,18 @@ impl Traefik {
         self.wait_for(host, page);
         Load::start(&self.addr, host)
     }
+}
+
+/// Writes a configuration file with a default certificate. Without one, Traefik generates an RSA key before it
+/// applies each change from Consul, which can take seconds on a slow host.
+fn default_certificate() -> NamedTempFile {
+    let pair = rcgen::generate_simple_self_signed(vec!["example".to_owned()]).expect("a certificate");
+    let certificate = json!({"certFile": pair.cert.pem(), "keyFile": pair.signing_key.serialize_pem()});
+    let config = json!({"tls": {"stores": {"default": {"defaultCertificate": certificate}}}});
+
+    let file = NamedTempFile::with_suffix(".yml").expect("a temporary file");
+    std::fs::write(&file, config.to_string()).expect("the file is writable");
+    file
 }
 
 impl Drop for Traefik {
