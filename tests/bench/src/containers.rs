@@ -37,7 +37,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             let start = Instant::now();
             cluster.submit(&format!(
                 "name: {name}\ncount: {count}\nimage: {IMAGE}\nargs: [{script}]\nresources: {{cpu: 1m}}\n\
-                 docker: {{network: none}}\nvolumes: {{shared: {{path: {dir}}}}}\nmounts: [{{volume: shared, to: {dir}}}]\n"
+                 docker: {{network: none}}\nvolumes: {{pipe: {{path: {dir}, multi_writer: true}}}}\n\
+                 mounts: [{{volume: pipe, to: {dir}}}]\n"
             ));
             let elapsed = time_to_last(start, &task.starts(count, TIMEOUT)?);
             let stopped = cluster.run(&["stop", &name]);
