@@ -43,7 +43,6 @@ pub(super) async fn run(
     let v1::ExecStart { namespace, alloc, task, command, one_off, archive, forward, upload } = start;
     let query = TaskQuery { namespace, alloc, task };
     let command = command.unwrap_or_default();
-    let needs_explicit_end = forward.is_some();
     // The route of an upload does not require the right to `exec`, so it must not reach the other handlers.
     let ExecChannels { input, output } = match (archive, forward) {
         _ if method == Method::UploadImage => {
@@ -54,7 +53,7 @@ pub(super) async fn run(
         (None, None) => handlers::exec(call, &query, command, one_off).await?,
     };
     let cancel = CancellationToken::new();
-    tokio::spawn(cancel.clone().run_until_cancelled_owned(forward_input(inbound, input, needs_explicit_end)));
+    tokio::spawn(cancel.clone().run_until_cancelled_owned(forward_input(inbound, input)));
     Ok(output_stream(output, cancel.drop_guard()))
 }
 
@@ -68,22 +67,16 @@ fn output_stream(
     })
 }
 
-/// Forwards the client's input. If the client half-closes its stream, this closes the command's standard
-/// input, and the output continues. A canceled call can look the same, so with `needs_explicit_end` it is a hangup.
-async fn forward_input(mut inbound: Streaming<v1::ExecRequest>, input: Input, needs_explicit_end: bool) {
+/// Forwards the client's input, and hangs up the command when the stream ends.
+///
+/// Only `StdinEnd` closes the command's standard input. A half-close must not, because a lost client can look the
+/// same, and the command would then act on truncated input.
+async fn forward_input(mut inbound: Streaming<v1::ExecRequest>, input: Input) {
     loop {
         let message = match inbound.message().await {
             Ok(Some(v1::ExecRequest { kind: Some(exec_request::Kind::Input(message)) })) => message,
             Ok(Some(_)) => continue,
-            Ok(None) if needs_explicit_end => return,
-            Ok(None) => {
-                let kind = Some(exec_input::Kind::StdinEnd(v1::StdinEnd {}));
-                input.send(Ok(v1::ExecInput { kind })).await.ok();
-                // Keep the sender alive until this task is canceled, because dropping it would hang up the
-                // command.
-                return input.closed().await;
-            }
-            Err(_) => return,
+            Ok(None) | Err(_) => return,
         };
         // Only servers send this input, and the size limit below does not cover it.
         if matches!(&message.kind, Some(exec_input::Kind::Volume(_))) {
