@@ -36,6 +36,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to poll for a command's PID or exit code. A command that starts late must still be killed.
 const POLL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// How long the input of an aborted command stays open if the command does not exit.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// Docker ends a terminal session at these keys and cannot turn that off. Its default, Ctrl-P Ctrl-Q, would delay
 /// every Ctrl-P.
 pub(super) const DETACH_KEYS: &str = "ctrl-^,ctrl-],ctrl-^,ctrl-_,ctrl-]";
@@ -275,6 +278,21 @@ impl ExecProcess {
         self.runtime.clone().spawn(async move {
             tokio::time::sleep(grace).await;
             drop(self);
+        });
+    }
+
+    /// Stops and then kills the command's session, also that of a main process. Drops `stdin` once it has exited.
+    pub fn abort(self: Arc<Self>, stdin: impl Send + 'static) {
+        if self.exec_id.is_none() && !self.has_exited() {
+            self.is_released.store(false, Ordering::Relaxed);
+        }
+        self.signal(Signal::STOP);
+        self.signal(Signal::KILL);
+
+        // An agent that is not root sends its signals through Docker, and leaves a main process to the driver.
+        self.runtime.clone().spawn(async move {
+            timeout(ABORT_TIMEOUT, self.exited()).await.ok();
+            drop(stdin);
         });
     }
 

@@ -79,9 +79,12 @@ impl Manager {
         let Some(handle) = self.allocs.get(&id).cloned() else { return };
         let (shared, manager) = (self.shared.clone(), self.self_sender.clone());
         self.shared.tracker.spawn(async move {
+            // A stopping agent disconnects every caller too. That must come first, because it kills a command whose
+            // input is incomplete, and the stop signal could give it an end of file.
+            disconnected.await;
+
             let driver = &shared.tasks.driver;
             let remove = async {
-                disconnected.await;
                 handle.send(ToAlloc::Stop(Duration::ZERO)).await;
                 handle.wait_terminal().await;
                 if handle.view().spec.group.has_containers() {

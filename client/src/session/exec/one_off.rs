@@ -11,6 +11,7 @@ use tonic::Streaming;
 
 use super::{OutputSender, aborted, not_started, relay, send, terminal_size};
 use crate::drivers::AttemptId;
+use crate::drivers::docker::exec::ExecRequest;
 use crate::runner::allocs::foreign_writers::{self, Writer};
 use crate::runner::allocs::view::View;
 use crate::runner::exec::spawn::container;
@@ -43,11 +44,12 @@ pub(super) async fn run(
     let is_container = environment.is_container(&attempt);
     let mut running = if is_container {
         let exec = attached.await.map_err(|_| aborted("the container has no streams"))?;
-        if let Some((rows, columns)) = terminal_size(&command) {
+        let terminal = terminal_size(&command);
+        if let Some((rows, columns)) = terminal {
             exec.process.resize(rows, columns).await;
         }
-        let running = container::connect(exec, command.stdin || has_terminal, false);
-        running.map_err(|error| aborted(&error.to_string()))?
+        let streams = ExecRequest { stdin: command.stdin, terminal, ..ExecRequest::default() };
+        container::connect(exec, &streams).map_err(|error| aborted(&error.to_string()))?
     } else {
         let argv = environment.argv(&attempt).await.map_err(to_end)?;
         let command = Some(ExecCommand { argv, user: String::new(), ..command });

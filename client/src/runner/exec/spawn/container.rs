@@ -36,14 +36,16 @@ pub async fn spawn(driver: &dyn Driver, id: AttemptId, request: ExecRequest) -> 
         },
         None => SpawnError::Container(failure.message),
     })?;
-    connect(exec, request.stdin || request.terminal.is_some(), request.is_check)
+    connect(exec, &request)
 }
 
-/// Connects a process that Docker has started to pipes.
+/// Connects a process that Docker has started to the pipes that `request` needs.
 ///
 /// # Errors
 /// If the pipes cannot be created.
-pub fn connect(exec: Exec, has_stdin: bool, is_check: bool) -> Result<Running, SpawnError> {
+pub fn connect(exec: Exec, request: &ExecRequest) -> Result<Running, SpawnError> {
+    let (has_terminal, is_check) = (request.terminal.is_some(), request.is_check);
+    let has_stdin = request.stdin || has_terminal;
     let Exec { process, output, mut input } = exec;
     let (stdin_out, stdin) = pipe()?;
     let (stdout, stdout_in) = pipe()?;
@@ -57,11 +59,13 @@ pub fn connect(exec: Exec, has_stdin: bool, is_check: bool) -> Result<Running, S
             }
         }
         drop(stdin_out);
-        std::future::pending::<()>().await;
+        // Dropping this would close the connection to Docker.
+        input
     };
     let (process, (mut exit_tx, exit)) = (Arc::new(process), oneshot::channel());
     let running = Running {
         stdin: has_stdin.then_some(stdin),
+        has_terminal,
         stdout,
         stderr: Some(stderr),
         exit,
@@ -69,12 +73,16 @@ pub fn connect(exec: Exec, has_stdin: bool, is_check: bool) -> Result<Running, S
         process: Process::Container(process.clone()),
     };
     tokio::spawn(async move {
+        // The connection to Docker must outlast the input pipe, because the command reads its loss as an end of file.
+        let abandoned = async {
+            let _connection = copy_input.await;
+            exit_tx.closed().await;
+        };
         tokio::select! {
             exit = copy_output(&process, output, [stdout_in, stderr_in], is_check) => {
                 exit_tx.send(exit).ok();
             }
-            () = exit_tx.closed() => {}
-            () = copy_input => {}
+            () = abandoned => {}
         }
     });
     Ok(running)

@@ -75,9 +75,13 @@ pub enum CommandExit {
 }
 
 /// A running command. Dropping it sends SIGHUP, and SIGKILL after [`HANGUP_GRACE`].
+///
+/// A command whose input pipe is still open gets no grace period. Any of its processes that outlived another one could
+/// read an end of file and act on truncated input, so all of them are stopped first and then killed.
 #[derive(Debug)]
 pub struct Running {
     stdin: Option<Pipe>,
+    has_terminal: bool,
     stdout: Pipe,
     stderr: Option<Pipe>,
     exit: oneshot::Receiver<CommandExit>,
@@ -120,6 +124,7 @@ pub async fn spawn(spec: CommandSpec, context: ExecContext) -> Result<Running, S
     let (started_tx, started_rx) = oneshot::channel();
     let (exit_tx, exit) = oneshot::channel();
     let (reap_guard, reap_rx) = mpsc::channel();
+    let has_terminal = spec.terminal.is_some();
     let thread = std::thread::Builder::new().name("exec".into());
     let run = move || match start(&spec, context) {
         Ok((child, fds)) => wait(child, fds, started_tx, exit_tx, &reap_rx),
@@ -131,6 +136,7 @@ pub async fn spawn(spec: CommandSpec, context: ExecContext) -> Result<Running, S
     let read = |fd| Pipe::new(fd, Interest::READABLE).map_err(setup_error);
     Ok(Running {
         stdin: fds.stdin.map(|fd| Pipe::new(fd, Interest::WRITABLE)).transpose().map_err(setup_error)?,
+        has_terminal,
         stdout: read(fds.stdout)?,
         stderr: fds.stderr.map(read).transpose()?,
         exit,
@@ -175,7 +181,10 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
+        let open_pipe = self.stdin.take_if(|_| !self.has_terminal);
         let reap_guard = match std::mem::replace(&mut self.process, Process::Released) {
+            Process::Child(_reap_guard) if open_pipe.is_some() => return kill_session(self.pid),
+            Process::Container(process) if open_pipe.is_some() => return process.abort(open_pipe),
             Process::Child(reap_guard) => reap_guard,
             Process::Container(process) => return process.hang_up(HANGUP_GRACE),
             Process::Released => return,
@@ -195,14 +204,16 @@ impl Drop for Running {
     }
 }
 
-/// Sends SIGKILL to every process in the command's session, including those in other process groups.
+/// Stops and then kills every process in the command's session, including those in other process groups.
 ///
 /// The command must not have been reaped yet, because its PID only identifies its session until then.
 fn kill_session(leader: u32) {
     let leader = Pid::from_raw(leader as i32);
-    let pids = executor::processes().map(|pid| Pid::from_raw(pid as i32));
-    for member in pids.filter(|candidate| getsid(Some(*candidate)) == Ok(leader)) {
-        let _ = kill(member, Signal::SIGKILL);
+    for signal in [Signal::SIGSTOP, Signal::SIGKILL] {
+        let pids = executor::processes().map(|pid| Pid::from_raw(pid as i32));
+        for member in pids.filter(|candidate| getsid(Some(*candidate)) == Ok(leader)) {
+            let _ = kill(member, signal);
+        }
     }
 }
 
