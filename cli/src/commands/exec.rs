@@ -108,14 +108,13 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         };
         // From here on, every exit path must drop `raw` to restore the terminal.
         let raw = (args.tty && has_input).then(RawMode::enter).transpose().map_err(raw_mode_error)?;
-        if has_input {
-            read_stdin(input.clone())?;
-        }
         let mut notice = None;
         let result = tokio::select! {
             end = receive(&mut output, &mut notice) => end,
-            never = resize(input, args.tty) => match never {},
-            signal = termination_signal() => Ok(Exit(128 + signal)),
+            error = forward_stdin(&input), if has_input => Err(error.into()),
+            never = resize(&input, args.tty) => match never {},
+            // In a pipeline, Ctrl-C must end this process at once, or it could forward the end of file of its writer.
+            signal = termination_signal(), if raw.is_some() => Ok(Exit(128 + signal)),
         };
         drop(raw);
         notice.iter().for_each(|text| Stderr::new(global).notice(text));
@@ -131,16 +130,24 @@ pub(super) fn pipe(global: &Global, start: v1::ExecStart, has_input: bool) -> Re
         if let Some(end) = wait_for_start(&mut output, Stderr::new(global)).await? {
             return exit_status(end);
         }
-        if has_input {
-            read_stdin(input.clone())?;
-        }
         let mut notice = None;
-        let result = receive(&mut output, &mut notice).await;
+        let result = tokio::select! {
+            end = receive(&mut output, &mut notice) => end,
+            error = forward_stdin(&input), if has_input => Err(error.into()),
+        };
         notice.iter().for_each(|text| Stderr::new(global).notice(text));
         match result {
             // A closed pipe is no failure for other commands, but here it has truncated the data.
             Err(Failure::Output(error)) => {
                 Err(Error::refused(format!("cannot write the output: {error}")).into())
+            }
+            Err(Failure::Rejected(error)) if error.outcome_unknown => {
+                let hint = if has_input {
+                    "the import may not have finished; repeat it"
+                } else {
+                    "the tar file is incomplete; repeat the export"
+                };
+                Err(error.hint(hint).into())
             }
             result => result,
         }
@@ -196,6 +203,7 @@ async fn next(output: &mut Output) -> Result<Option<exec_output::Kind>, Error> {
     Ok(received.map_err(|status| stream_error(&status))?.kind)
 }
 
+/// The sending half of an exec stream. Dropping it hangs up the command.
 pub(super) type Input = mpsc::Sender<v1::ExecRequest>;
 pub(super) type Output = Pin<Box<dyn Stream<Item = Result<v1::ExecOutput, Status>> + Send>>;
 
@@ -239,27 +247,38 @@ fn raw_mode_error(error: io::Error) -> Error {
     Error::internal(format!("cannot use the terminal: {error}"))
 }
 
-/// Forwards standard input from a detached thread. A terminal read cannot be canceled, so the process exits
-/// without joining the thread.
-fn read_stdin(input: Input) -> Result<(), Error> {
+/// Forwards standard input and its end. Returns only after a read error, which must not pass for that end.
+async fn forward_stdin(input: &Input) -> Error {
+    if let Err(error) = read_stdin(input.clone()).await {
+        return unknown_outcome(&format!("cannot read standard input: {error}"));
+    }
+
+    // If the stream has ended, its output says why.
+    input.send(message(exec_input::Kind::StdinEnd(v1::StdinEnd {}))).await.ok();
+    pending().await
+}
+
+/// Sends the bytes of standard input from a detached thread. A terminal read cannot be canceled, so the process
+/// exits without joining the thread.
+async fn read_stdin(input: Input) -> io::Result<()> {
     let read = move || {
         let mut buffer = vec![0; INPUT_CHUNK_BYTES];
         loop {
-            let kind = match io::stdin().lock().read(&mut buffer) {
-                Ok(count @ 1..) => exec_input::Kind::Stdin(Bytes::copy_from_slice(&buffer[..count])),
+            let bytes = match io::stdin().lock().read(&mut buffer) {
+                Ok(0) => return Ok(()),
+                Ok(count) => Bytes::copy_from_slice(&buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                // Treat a read error as end of input.
-                Ok(_) | Err(_) => exec_input::Kind::StdinEnd(v1::StdinEnd {}),
+                Err(error) => return Err(error),
             };
-            let is_last = matches!(kind, exec_input::Kind::StdinEnd(_));
-            if input.blocking_send(message(kind)).is_err() || is_last {
-                return;
+            if input.blocking_send(message(exec_input::Kind::Stdin(bytes))).is_err() {
+                return Ok(());
             }
         }
     };
-    let thread = std::thread::Builder::new().name("stdin".into()).spawn(read);
-    let spawn_error = |error| Error::internal(format!("cannot read standard input: {error}"));
-    thread.map(drop).map_err(spawn_error)
+
+    let (done, result) = oneshot::channel();
+    std::thread::Builder::new().name("stdin".into()).spawn(move || done.send(read()))?;
+    result.await.map_err(io::Error::other)?
 }
 
 pub(super) fn message(kind: exec_input::Kind) -> v1::ExecRequest {
@@ -267,8 +286,8 @@ pub(super) fn message(kind: exec_input::Kind) -> v1::ExecRequest {
     v1::ExecRequest { kind: Some(exec_request::Kind::Input(input)) }
 }
 
-/// Sends the terminal size whenever it changes. Also keeps the input stream open.
-async fn resize(input: Input, tty: bool) -> std::convert::Infallible {
+/// Sends the terminal size whenever it changes.
+async fn resize(input: &Input, tty: bool) -> std::convert::Infallible {
     let Some(mut changes) = signal(SignalKind::window_change()).ok().filter(|_| tty) else {
         return pending().await;
     };

@@ -21,3 +21,4 @@ mod scale_and_revert;
 mod service_exit;
 mod stop;
 mod thousand_tasks;
+mod truncated_input;
