@@ -10,11 +10,13 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
+use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use proto::api::Mode;
 use proto::error::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
@@ -32,6 +34,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const CALLER: HeaderName = HeaderName::from_static("minijob-caller");
 /// The header, or HTTP query parameter, that allows a stale read from this server.
 pub(super) const STALE: &str = "minijob-stale";
+
+/// The call that gets a connection of its own. Its end would wait behind any input that the command has not read, so
+/// only a closed connection tells the leader at once that the client is gone.
+const EXEC_PATH: &str = "/minijob.v1.Control/Exec";
 
 /// The hint for a forwarded request that got no response.
 const RETRY_HINT: &str =
@@ -226,7 +232,14 @@ pub(super) async fn send(
     addr: &str,
     mut request: Request,
 ) -> Result<Response, Error> {
-    let mut channel = forward.channel_to(addr)?;
+    let closed = CancellationToken::new();
+    let mut channel = if request.uri().path() == EXEC_PATH {
+        forward.dial.dial_until(addr, closed.clone()).map_err(|error| Error::internal(error.to_string()))?
+    } else {
+        forward.channel_to(addr)?
+    };
+    let close_guard = closed.drop_guard();
+
     for name in &NOT_FORWARDED {
         request.headers_mut().remove(name);
     }
@@ -243,7 +256,14 @@ pub(super) async fn send(
     };
     let ready = channel.ready().await.map_err(unreachable)?;
     let response = ready.call(request.map(tonic::body::Body::new)).await;
-    Ok(response.map_err(|error| unreachable(error).with_unknown_outcome())?.map(Body::new))
+    let response = response.map_err(|error| unreachable(error).with_unknown_outcome())?;
+
+    // The closure owns the guard, so the connection lasts as long as the response.
+    let keep_open = move |frame| {
+        let _guard = &close_guard;
+        frame
+    };
+    Ok(response.map(|body| Body::new(body.map_frame(keep_open))))
 }
 
 #[cfg(test)]

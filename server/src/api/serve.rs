@@ -26,6 +26,7 @@ use tower::{Service, service_fn};
 use super::audit::record_denied_handshake;
 use crate::cluster::Cluster;
 use crate::raft::CONNECTION_WINDOW_BYTES;
+use crate::sessions::CloseConnection;
 
 /// Time for open requests to finish when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,7 +58,7 @@ pub(super) struct Gate {
     address: Owner,
     slot: Mutex<Slot>,
     admitted: Notify,
-    evicted: CancellationToken,
+    closed: CancellationToken,
     deadline: Instant,
 }
 
@@ -91,7 +92,7 @@ impl Unauthenticated {
             address,
             slot: Mutex::new(Slot { is_authenticated: false, permit: Some(permit) }),
             admitted: Notify::new(),
-            evicted: CancellationToken::new(),
+            closed: CancellationToken::new(),
             deadline: Instant::now() + AUTH_TIMEOUT,
         });
         self.gates.push_back(Arc::downgrade(&gate));
@@ -120,7 +121,7 @@ impl Gate {
         let mut slot = self.slot.lock();
         if !slot.is_authenticated {
             slot.permit.take();
-            self.evicted.cancel();
+            self.closed.cancel();
         }
     }
 
@@ -161,10 +162,10 @@ pub async fn serve(
                 let Some(gate) = unauthenticated.add(Owner::Address(peer.ip().to_canonical())) else {
                     continue;
                 };
-                let evicted = gate.evicted.clone();
+                let closed = gate.closed.clone();
                 let accepted = Connection { peer, gate, router: router.clone(), stop: stop.clone() };
                 let serving = accepted.serve(stream, tls.clone(), cluster.clone());
-                connections.spawn(evicted.run_until_cancelled_owned(Box::pin(serving)));
+                connections.spawn(closed.run_until_cancelled_owned(Box::pin(serving)));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -245,6 +246,7 @@ impl Connection {
         // Gives each request the facts about its connection.
         let service = service_fn(move |mut request: Request<_>| {
             request.extensions_mut().insert(request_gate.clone());
+            request.extensions_mut().insert(CloseConnection(request_gate.closed.clone()));
             request.extensions_mut().insert(info.clone());
             if let Some(tls_peer) = &tls_peer {
                 request.extensions_mut().insert(tls_peer.clone());

@@ -26,6 +26,7 @@ pub use hub::Hub;
 pub use images::ImageSender;
 pub use leases::LeaseTable;
 pub use node_reports::ExternalServiceReports;
+pub use service::CloseConnection;
 
 /// Time for an agent to send the first message on a new stream.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);

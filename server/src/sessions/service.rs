@@ -1,11 +1,14 @@
 //! The gRPC service for agents. A streaming call returns immediately and spawns a task that serves the stream.
 
+use std::time::Duration;
+
 use pki::tls::Peer;
 use proto::ids::NodeId;
 use proto::images::ImageKey;
 use proto::wire::v1;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument as _;
 
@@ -14,6 +17,13 @@ use super::{Hub, exec, logs, session};
 /// Maximum queued messages per agent. A slower agent is disconnected and gets the complete set when it
 /// reconnects.
 const SESSION_MESSAGES_QUEUED: usize = 128;
+
+/// Time for an agent to close the connection of a command that has ended or lost its caller.
+const EXEC_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An extension of a request. Canceling the token closes the request's connection.
+#[derive(Clone, Debug)]
+pub struct CloseConnection(pub CancellationToken);
 
 pub struct Service {
     pub(super) hub: Hub,
@@ -74,6 +84,7 @@ impl v1::agent_server::Agent for Service {
         &self,
         request: Request<Streaming<v1::ExecUp>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
+        let connection = request.extensions().get::<CloseConnection>().cloned();
         let mut up = request.into_inner();
         let exec::ExecAgentSide { output, input } = exec::admit(&self.hub.shared.exec_conns, &mut up).await?;
         let hub = self.hub.clone();
@@ -81,7 +92,14 @@ impl v1::agent_server::Agent for Service {
             // If the server stops, the output closes without an exit message.
             tokio::select! {
                 () = exec::forward_output(up, output) => {}
-                () = hub.shared.closing.cancelled() => {}
+                () = hub.shared.closing.cancelled() => return,
+            }
+
+            // The end of the stream waits behind any input that the command has not read, but a closed connection
+            // reaches the agent at once.
+            if let Some(CloseConnection(token)) = connection {
+                tokio::time::sleep(EXEC_CLOSE_TIMEOUT).await;
+                token.cancel();
             }
         });
         Ok(Response::new(ReceiverStream::new(input)))

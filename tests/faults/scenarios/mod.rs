@@ -9,6 +9,7 @@ mod disks;
 mod doctor;
 mod frozen;
 mod guide;
+mod hangup;
 mod late_network;
 mod leader_dies;
 mod lost_disk;

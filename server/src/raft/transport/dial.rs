@@ -8,6 +8,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use pki::tls::{Credentials, ExpectedServer, KeyConnector, Keys, explain, with_explanation};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
@@ -63,6 +64,25 @@ pub trait Dial: fmt::Debug + Send + Sync + 'static {
     fn dial_server(&self, _id: u64, addr: &str, purpose: Purpose) -> Result<Channel, BadAddress> {
         self.dial(addr, purpose)
     }
+
+    /// Like `dial`, but canceling `closed` closes the connection, even while a stream waits to send. The default
+    /// ignores `closed`, for dialers that forward no commands.
+    ///
+    /// # Errors
+    /// [`BadAddress`] if `addr` is not `host:port`.
+    fn dial_until(&self, addr: &str, _closed: CancellationToken) -> Result<Channel, BadAddress> {
+        self.dial(addr, Purpose::Calls)
+    }
+}
+
+/// Runs the tasks of a connection until the token is canceled.
+#[derive(Clone)]
+struct RunUntil(CancellationToken);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for RunUntil {
+    fn execute(&self, task: F) {
+        tokio::spawn(self.0.clone().run_until_cancelled_owned(task));
+    }
 }
 
 /// Dials without TLS, for loopback addresses.
@@ -72,6 +92,10 @@ pub struct PlainDialer;
 impl Dial for PlainDialer {
     fn dial(&self, addr: &str, _: Purpose) -> Result<Channel, BadAddress> {
         Ok(endpoint(addr)?.connect_lazy())
+    }
+
+    fn dial_until(&self, addr: &str, closed: CancellationToken) -> Result<Channel, BadAddress> {
+        Ok(endpoint(addr)?.executor(RunUntil(closed)).connect_lazy())
     }
 }
 
@@ -88,9 +112,9 @@ impl TlsDialer {
         Self { credentials }
     }
 
-    fn channel(&self, addr: &str, expected: ExpectedServer) -> Result<Channel, BadAddress> {
+    fn channel(&self, endpoint: &Endpoint, addr: &str, expected: ExpectedServer) -> Channel {
         let connector = self.credentials.connector(expected);
-        channel(addr, move |addr| {
+        channel(endpoint, addr, move |addr| {
             let connector = connector.clone();
             async move { connector.dial(&addr).await }
         })
@@ -99,11 +123,15 @@ impl TlsDialer {
 
 impl Dial for TlsDialer {
     fn dial(&self, addr: &str, _: Purpose) -> Result<Channel, BadAddress> {
-        self.channel(addr, ExpectedServer::default())
+        Ok(self.channel(&endpoint(addr)?, addr, ExpectedServer::default()))
     }
 
     fn dial_server(&self, id: u64, addr: &str, _: Purpose) -> Result<Channel, BadAddress> {
-        self.channel(addr, ExpectedServer { id: Some(id), name: None })
+        Ok(self.channel(&endpoint(addr)?, addr, ExpectedServer { id: Some(id), name: None }))
+    }
+
+    fn dial_until(&self, addr: &str, closed: CancellationToken) -> Result<Channel, BadAddress> {
+        Ok(self.channel(&endpoint(addr)?.executor(RunUntil(closed)), addr, ExpectedServer::default()))
     }
 }
 
@@ -124,21 +152,20 @@ impl ClusterKeyDialer {
 impl Dial for ClusterKeyDialer {
     fn dial(&self, addr: &str, _: Purpose) -> Result<Channel, BadAddress> {
         let connector = self.connector.clone();
-        channel(addr, move |addr| {
+        Ok(channel(&endpoint(addr)?, addr, move |addr| {
             let connector = connector.clone();
             async move { connector.dial(&addr).await }
-        })
+        }))
     }
 }
 
 /// Returns a lazy channel that connects with `dial` and logs each new TLS failure once.
-fn channel<F, D, S>(addr: &str, dial: D) -> Result<Channel, BadAddress>
+fn channel<F, D, S>(endpoint: &Endpoint, addr: &str, dial: D) -> Channel
 where
     D: Fn(Arc<str>) -> F + Send + Sync + 'static,
     F: Future<Output = io::Result<S>> + Send + 'static,
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let endpoint = endpoint(addr)?;
     let (addr, logger) = (Arc::<str>::from(addr), Arc::new(ErrorLogger::default()));
     let connect = service_fn(move |_| {
         let (dialed, addr, logger) = (dial(addr.clone()), addr.clone(), logger.clone());
@@ -149,7 +176,7 @@ where
             dialed.map(TokioIo::new).map_err(with_explanation)
         }
     });
-    Ok(endpoint.connect_with_connector_lazy(connect))
+    endpoint.connect_with_connector_lazy(connect)
 }
 
 /// Logs a TLS error only when it changes, because connections are retried many times per second.
