@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -85,6 +86,10 @@ async fn unauthenticated_connection_is_closed_after_timeout() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn authenticated_connection_survives_unauthenticated_flood() {
+    // This process has both ends of every connection, which can exceed the usual soft limit of 1,024.
+    let hard = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: hard, maximum: hard }).unwrap();
+
     let rig = Rig::leading().await;
     let mut authenticated = TcpStream::connect(rig.addr).await.unwrap();
     let revision = rig.cluster.snapshot().revision.0;
