@@ -6,6 +6,7 @@ use faults::cluster::{Cluster, LONG_TIMEOUT};
 use faults::host::PORT;
 use faults::services::TUNNEL_PORT;
 use faults::services::jobs::{self, Driver};
+use faults::user::allocs_on;
 use nix::sys::signal::Signal;
 use support::process::anonymous_memory;
 use support::rng::Rng;
@@ -50,6 +51,25 @@ fn tunnel_port_that_is_closed_later_is_reported() {
     deploy_with_caller(&cluster, &[jobs::server("web", "node: n1")]).reach("web:80");
     cluster.hosts[1].netns.sh(&format!("iptables -I INPUT -p tcp --syn --dport {TUNNEL_PORT} -j DROP"));
     cluster.wait_output(&["why", "caller"], &["n1", &TUNNEL_PORT.to_string()]);
+}
+
+/// The link stays open, and every new connection succeeds after some seconds, which is too late for many clients.
+#[test]
+#[ignore = "half a minute: tests/run --long faults"]
+fn service_behind_heavy_packet_loss_is_not_healthy_and_moves() {
+    let mut cluster = Cluster::for_names(2);
+    cluster.bootstrap();
+    let web = jobs::server("web", "affinities: [{if: 'node.name == \"n1\"', weight: 100}]");
+    let caller = deploy_with_caller(&cluster, &[web, jobs::server("db", "node: n1")]);
+    assert_eq!(caller.reach("web:80").node, "n1");
+
+    let two_of_three = "-m statistic --mode nth ! --every 3 --packet 0";
+    let rule = format!("INPUT -p tcp --syn --dport {TUNNEL_PORT} {two_of_three} -j DROP");
+    cluster.hosts[1].netns.sh(&format!("iptables -I {rule}"));
+
+    cluster.wait_output(&["why", "caller"], &["n1", "the link fails repeatedly"]);
+    cluster.wait_job("db", "the job is not healthy", |status| status["health"] == "unknown");
+    cluster.wait_job("web", "the copy has moved", |status| allocs_on(status, "n0").next().is_some());
 }
 
 /// `n1` has names turned off after it has used them, and `n2` has no `nft`.

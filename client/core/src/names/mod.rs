@@ -6,6 +6,7 @@ mod cluster_network;
 pub mod interest;
 pub mod local;
 pub mod lookup;
+pub mod probes;
 pub mod resolve;
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};

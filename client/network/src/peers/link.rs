@@ -7,12 +7,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client_core::names::CopyStatuses;
+use client_core::names::probes::ProbeHistory;
 use parking_lot::Mutex;
 use pki::tls::{PeerId, PeerTls};
 use proto::catalog::{FLAPPING_LINK, NodeEntry, UNREACHABLE_PREFIX};
 use proto::ids::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -27,13 +28,15 @@ const LATE_AFTER: Duration = Duration::from_millis(1_500);
 /// process may have been upgraded.
 const DEAD_AFTER: Duration = Duration::from_secs(5);
 
-/// A node that dies twice within this time is *flapping*. For the same time afterward, it is reported as a
-/// problem and its copies are tried last.
+/// A node is *flapping* if it dies twice within this time, or if it loses half of its probes. For the same time
+/// afterward, it is reported as a problem and its copies are tried last.
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 /// The shortest time between two changes from one node. It bounds the work that a node can cause.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
 /// How often to check that the node accepts new connections. A firewall that is enabled later keeps the link itself open.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// A probe ends before the kernel repeats its first packet, which it does after a second.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The number of concurrent handshakes with one node. It keeps a burst below that node's limit on new connections.
@@ -46,6 +49,7 @@ pub struct Link {
     key: OnceLock<[u8; 32]>,
     status: Mutex<Status>,
     handshakes: Semaphore,
+    needs_probe: Notify,
 }
 
 #[derive(Debug)]
@@ -56,9 +60,11 @@ struct Status {
     alive: Option<Alive>,
     /// The last error since the last announcement.
     error: Option<String>,
-    /// Why the last test connection of [`probe`] has failed, if it has.
+    /// Why the node accepts no new connections, if [`probe`] has found that.
     probe_error: Option<String>,
-    last_death: Option<Death>,
+    died_at: Option<Instant>,
+    /// The last time at which the node was found to be flapping.
+    flapped_at: Option<Instant>,
 }
 
 #[derive(Clone, Debug)]
@@ -69,17 +75,13 @@ struct Alive {
     reset: CancellationToken,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Death {
-    at: Instant,
-    /// Whether the death before was at most [`FLAP_WINDOW`] earlier.
-    is_repeated: bool,
-}
-
 impl Status {
     fn record_death(&mut self) {
-        let is_repeated = self.last_death.is_some_and(|death| death.at.elapsed() < FLAP_WINDOW);
-        self.last_death = Some(Death { at: Instant::now(), is_repeated });
+        let now = Instant::now();
+        if self.died_at.is_some_and(|at| now - at < FLAP_WINDOW) {
+            self.flapped_at = Some(now);
+        }
+        self.died_at = Some(now);
     }
 
     /// Returns whether the node was dead before.
@@ -94,7 +96,7 @@ impl Status {
     }
 
     fn is_flapping(&self) -> bool {
-        self.last_death.is_some_and(|death| death.is_repeated && death.at.elapsed() < FLAP_WINDOW)
+        self.flapped_at.is_some_and(|at| at.elapsed() < FLAP_WINDOW)
     }
 }
 
@@ -106,9 +108,11 @@ impl Link {
             alive: None,
             error: None,
             probe_error: None,
-            last_death: None,
+            died_at: None,
+            flapped_at: None,
         };
-        Self { node, key, status: Mutex::new(status), handshakes: Semaphore::new(MAX_HANDSHAKES) }
+        let handshakes = Semaphore::new(MAX_HANDSHAKES);
+        Self { node, key, status: Mutex::new(status), handshakes, needs_probe: Notify::new() }
     }
 
     /// Opens a tunnel to the node. The token is canceled when the node dies or leaves the catalog.
@@ -162,18 +166,18 @@ impl Link {
         let NodeEntry { name, address, .. } = entry;
         let status = self.status.lock();
         let port = entry.tunnel_port.filter(|port| *port != 0)?;
-        let error = if status.is_flapping() {
-            FLAPPING_LINK
+        let closed_port = |error| format!("{error}; open TCP port {port} on `{name}` for the other nodes");
+        let cause = if status.is_flapping() {
+            format!(
+                "{FLAPPING_LINK}; check the load of both nodes, and the network to TCP port {port} on `{name}`"
+            )
         } else if status.heard_at.elapsed() >= DEAD_AFTER {
-            status.error.as_deref().unwrap_or("timed out")
+            closed_port(status.error.as_deref().unwrap_or("timed out"))
         } else {
-            status.probe_error.as_deref()?
+            closed_port(status.probe_error.as_deref()?)
         };
 
-        let message = format!(
-            "cannot reach the services on node `{name}` at {address}: {error}; open TCP port {port} on `{name}` \
-             for the other nodes"
-        );
+        let message = format!("cannot reach the services on node `{name}` at {address}: {cause}");
         Some((format!("{UNREACHABLE_PREFIX}{name}"), message))
     }
 }
@@ -235,15 +239,30 @@ async fn detect_death(peers: &Peers, link: &Link) {
 
 /// Opens and resets a TCP connection at intervals. A failure resets nothing, because the open connections still work.
 async fn probe(link: &Link) {
+    let mut history = ProbeHistory::default();
     loop {
-        let has_failed = link.status.lock().probe_error.is_some();
-        tick::wait(if has_failed { HEARTBEAT } else { PROBE_INTERVAL }).await;
+        let is_suspect = history.has_losses() || link.status.lock().probe_error.is_some();
+        if is_suspect {
+            tick::wait(HEARTBEAT).await;
+        } else {
+            // A late heartbeat ends the wait early.
+            timeout_at(tick::next(PROBE_INTERVAL), link.needs_probe.notified()).await.ok();
+        }
 
-        let error = match link.address() {
-            Some(address) => tunnel::dial(address).await.err(),
-            None => None,
+        let Some(address) = link.address() else {
+            link.status.lock().probe_error = None;
+            continue;
         };
-        link.status.lock().probe_error = error.map(|error| error.to_string());
+        let error = within(PROBE_TIMEOUT, tunnel::dial(address)).await.err();
+        let is_lost = error.as_ref().is_some_and(|error| error.kind() == io::ErrorKind::TimedOut);
+        history.record(is_lost);
+
+        let mut status = link.status.lock();
+        let is_conclusive = !is_lost || history.is_blocked();
+        status.probe_error = error.filter(|_| is_conclusive).map(|error| error.to_string());
+        if history.is_lossy() {
+            status.flapped_at = Some(Instant::now());
+        }
     }
 }
 
@@ -288,6 +307,11 @@ async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infal
         is_changed |= !announcement.changes.is_empty();
         if announcement.has_more {
             continue;
+        }
+
+        // Packet loss delays heartbeats.
+        if link.status.lock().heard_at.elapsed() > LATE_AFTER {
+            link.needs_probe.notify_one();
         }
 
         let was_dead = link.status.lock().record_announcement(address);
