@@ -72,7 +72,7 @@ impl Outcome {
         match rule {
             Rule::NoFalseAlarm => true,
             Rule::Reported => {
-                let is_named = self.early.iter().any(|it| it.contains(self.cell.part.cause()));
+                let is_named = self.early.iter().any(|it| self.cell.is_named_by(it));
                 last - first < 60.0 || seen.error_seconds < 15.0 || (is_named && !seen.is_healthy)
             }
             Rule::Recovers => {
@@ -108,6 +108,12 @@ impl Part {
 }
 
 impl Cell {
+    fn is_named_by(self, alert: &str) -> bool {
+        // A node behind a lossy link may keep its session, and is then reported by its peers instead.
+        let is_lossy = self.part == Part::LinkIn && self.way == Way::Slow;
+        alert.contains(self.part.cause()) || (is_lossy && alert.contains(Part::TunnelLink.cause()))
+    }
+
     pub(super) fn kills_tasks(self) -> bool {
         let has_tasks = matches!(self.part, Part::Tasks | Part::Database | Part::Dockerd | Part::Host);
         (has_tasks && self.way == Way::Dead) || self.part == Part::Registry
@@ -120,6 +126,7 @@ impl Cell {
             (Part::Requests | Part::Check, Way::Dead, Rule::FailsOver, "api")
                 | (Part::Check, Way::Dead, Rule::Recovers, "api")
                 | (Part::LinkIn, Way::Slow, Rule::FailsOver, "slow")
+                | (Part::LinkIn, Way::Slow, Rule::NoFalseAlarm, "api")
         )
     }
 }
