@@ -291,7 +291,7 @@ fn builder(is_server: bool) -> auto::Builder<TokioExecutor> {
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
     if is_server {
-        // A follower forwards the requests of all its clients on one connection. One client must not be able to use
+        // A follower forwards most requests of its clients on one connection. One client must not be able to use
         // up a limit of that connection or to get it closed, so only the limits of its token apply.
         builder
             .http2()

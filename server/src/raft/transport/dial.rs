@@ -22,7 +22,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The response data of one stream that a server buffers for a client that does not read.
 const STREAM_WINDOW_BYTES: u32 = 128 << 10;
 
-/// The largest window that HTTP/2 allows. The forwarded requests of all clients share one connection, and stalled
+/// The largest window that HTTP/2 allows. Most forwarded requests of all clients share one connection, and stalled
 /// streams would use up a smaller window and block the others.
 pub const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 
