@@ -250,6 +250,8 @@ async fn probe(link: &Link) {
         }
 
         let Some(address) = link.address() else {
+            // The losses before a death must expire, or they would count against the node after its return.
+            history.record(false);
             link.status.lock().probe_error = None;
             continue;
         };
