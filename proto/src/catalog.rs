@@ -34,7 +34,7 @@ pub const UNREACHABLE_PREFIX: &str = "names.unreachable.";
 /// The number of nodes that keep a link to a node even if no task uses it. They precede it in the order of the IDs.
 pub const NEIGHBORS: usize = 3;
 
-/// The cause in the message of such a condition if the link has failed twice within a minute.
+/// The cause in the message of such a condition if the link has failed twice within a minute, or is lossy.
 pub const FLAPPING_LINK: &str = "the link fails repeatedly";
 
 /// The full name of a group.

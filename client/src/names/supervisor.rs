@@ -43,7 +43,7 @@ const CRASH_LOOP: u32 = 3;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The delay before a flapping peer link becomes a node condition. It is short because the link has already
-/// failed twice, but lets the servers notice a lost node first.
+/// failed repeatedly, but lets the servers notice a lost node first.
 const FLAPPING_DELAY: Duration = Duration::from_secs(5);
 
 /// The variables that a network process does not inherit.

@@ -237,7 +237,8 @@ async fn detect_death(peers: &Peers, link: &Link) {
     }
 }
 
-/// Opens and resets a TCP connection at intervals. A failure resets nothing, because the open connections still work.
+/// Opens and resets a TCP connection at intervals, and every second after a loss. A failure resets nothing, because
+/// the open connections still work.
 async fn probe(link: &Link) {
     let mut history = ProbeHistory::default();
     loop {
