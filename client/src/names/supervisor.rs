@@ -230,6 +230,23 @@ impl Supervisor {
         if self.is_ingress() { Vec::new() } else { self.inputs.allocs.ids() }
     }
 
+    /// Returns the node condition for a problem. Both kinds of process may have a problem of the same name.
+    fn condition_name(&self, problem: &str) -> String {
+        if self.is_ingress() { format!("ingress: {problem}") } else { problem.to_owned() }
+    }
+
+    /// Returns false for a peer that becomes unreachable while the agent has no session. The catalog may then list dead
+    /// nodes as alive, or this node may be the one that is cut off.
+    fn may_report(&self, problem: &str) -> bool {
+        if !problem.starts_with(UNREACHABLE_PREFIX) || (self.inputs.has_session)() {
+            return true;
+        }
+
+        // An earlier report stays, or the peer's services would be healthy again after each change of leader.
+        let name = self.condition_name(problem);
+        self.conditions.reported().borrow().iter().any(|condition| condition.name == name)
+    }
+
     /// Reports the problems of the processes as node conditions. Returns when the ports of the TCP routes change.
     async fn report(&mut self) {
         let mut catalog = self.inputs.catalog.watch();
@@ -238,8 +255,7 @@ impl Supervisor {
 
             let mut current: BTreeMap<String, String> =
                 self.processes.iter().flat_map(|process| process.problems.borrow().clone()).collect();
-            // Without a session, the catalog may list dead nodes as alive, or this node may be the one that is cut off.
-            current.retain(|name, _| (self.inputs.has_session)() || !name.starts_with(UNREACHABLE_PREFIX));
+            current.retain(|name, _| self.may_report(name));
 
             self.problems.retain(|name, _| current.contains_key(name));
             for (name, message) in current {
@@ -248,10 +264,9 @@ impl Supervisor {
                     problem = problem.after(FLAPPING_DELAY);
                 }
 
-                // Both kinds of process may have a problem of the same name.
-                let prefix = if self.is_ingress() { "ingress: " } else { "" };
-                let scoped = |name: &String| self.conditions.scoped(format!("{prefix}{name}"));
-                self.problems.entry(name).or_insert_with_key(scoped).set(Some(problem));
+                let condition = self.condition_name(&name);
+                let scoped = || self.conditions.scoped(condition);
+                self.problems.entry(name).or_insert_with(scoped).set(Some(problem));
             }
 
             let config = catalog.borrow().ingress().cloned();

@@ -1,6 +1,8 @@
 //! Hosts on which names cannot work, and hostile peers.
 
 use std::io::Write as _;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use faults::cluster::{Cluster, LONG_TIMEOUT};
 use faults::host::PORT;
@@ -53,9 +55,26 @@ fn tunnel_port_that_is_closed_later_is_reported() {
     cluster.wait_output(&["why", "caller"], &["n1", &TUNNEL_PORT.to_string()]);
 }
 
+#[test]
+#[ignore = "a minute: tests/run --long faults"]
+fn service_behind_a_closed_port_stays_unknown_after_a_restart_of_the_server() {
+    let mut cluster = Cluster::for_names(2);
+    cluster.bootstrap();
+    deploy_with_caller(&cluster, &[jobs::server("db", "node: n1")]).reach("db:80");
+    cluster.hosts[1].netns.sh(&format!("iptables -I INPUT -p tcp --syn --dport {TUNNEL_PORT} -j DROP"));
+    cluster.wait_job("db", "the job is not healthy", |status| status["health"] == "unknown");
+
+    cluster.stop_server(0, Signal::SIGKILL);
+    sleep(Duration::from_secs(3));
+    cluster.start_server(0);
+    cluster.wait_for_nodes(2);
+
+    assert_stays_unhealthy(&cluster, "db");
+}
+
 /// The link stays open, and every new connection succeeds after some seconds, which is too late for many clients.
 #[test]
-#[ignore = "half a minute: tests/run --long faults"]
+#[ignore = "a minute: tests/run --long faults"]
 fn service_behind_heavy_packet_loss_is_not_healthy_and_moves() {
     let mut cluster = Cluster::for_names(2);
     cluster.bootstrap();
@@ -70,6 +89,32 @@ fn service_behind_heavy_packet_loss_is_not_healthy_and_moves() {
     cluster.wait_output(&["why", "caller"], &["n1", "the link fails repeatedly"]);
     cluster.wait_job("db", "the job is not healthy", |status| status["health"] == "unknown");
     cluster.wait_job("web", "the copy has moved", |status| allocs_on(status, "n0").next().is_some());
+
+    // Packet loss also ends the node's session from time to time.
+    cluster.kill_agent(1);
+    until(LONG_TIMEOUT, "n1 is lost", || if cluster.nodes_lost() > 0 { Ok(()) } else { Err(String::new()) });
+    sleep(Duration::from_secs(3));
+    cluster.start_agent(1);
+    cluster.wait_for_nodes(2);
+
+    assert_stays_unhealthy(&cluster, "db");
+}
+
+/// Watches a job for ten seconds. The leader checks the links once a second, so the job may be healthy for that long.
+fn assert_stays_unhealthy(cluster: &Cluster, job: &str) {
+    let start = Instant::now();
+    let mut healthy_since = None;
+    while start.elapsed() < Duration::from_secs(10) {
+        let status = cluster.status(job).expect("the server answers");
+        if status["health"] == "healthy" {
+            let healthy_for = healthy_since.get_or_insert_with(Instant::now).elapsed();
+            assert!(
+                healthy_for < Duration::from_secs(3),
+                "{job} has been healthy for {healthy_for:?}: {status}"
+            );
+        }
+        sleep(Duration::from_millis(200));
+    }
 }
 
 /// `n1` has names turned off after it has used them, and `n2` has no `nft`.

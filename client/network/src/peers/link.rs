@@ -160,8 +160,8 @@ impl Link {
         self.status.lock().alive.take().inspect(|alive| alive.reset.cancel()).is_some()
     }
 
-    /// Returns the name and the message of the problem if the node is dead or accepts no new connections. A node
-    /// without a tunnel is no problem of this node: it reports the reason itself, which may be a deliberate setting.
+    /// Returns the name and the message of the problem if the node is flapping, dead or accepts no new connections. A
+    /// node without a tunnel is no problem of this node: it reports the reason itself, which may be a deliberate setting.
     pub(super) fn problem(&self, entry: &NodeEntry) -> Option<(String, String)> {
         let NodeEntry { name, address, .. } = entry;
         let status = self.status.lock();
@@ -171,6 +171,9 @@ impl Link {
             format!(
                 "{FLAPPING_LINK}; check the load of both nodes, and the network to TCP port {port} on `{name}`"
             )
+        } else if !entry.is_up {
+            // The loss explains the silence. Flapping is still reported, because it outlasts the node's return.
+            return None;
         } else if status.heard_at.elapsed() >= DEAD_AFTER {
             closed_port(status.error.as_deref().unwrap_or("timed out"))
         } else {

@@ -382,7 +382,7 @@ impl Peers {
             let is_used = wanted.contains(node) || Arc::strong_count(&task.link) > IDLE_LINK_REFERENCES;
             let entry =
                 catalog.nodes().get(node).filter(|entry| is_used && task.link.adopt_or_check_key(entry));
-            let problem = entry.filter(|entry| entry.is_up).and_then(|entry| task.link.problem(entry));
+            let problem = entry.and_then(|entry| task.link.problem(entry));
             task.replace_problem(&self.tables, problem);
 
             if entry.is_none() {
