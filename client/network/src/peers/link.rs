@@ -28,8 +28,8 @@ const LATE_AFTER: Duration = Duration::from_millis(1_500);
 /// process may have been upgraded.
 const DEAD_AFTER: Duration = Duration::from_secs(5);
 
-/// A node is *flapping* if it dies twice within this time, or if it loses half of its probes. For the same time
-/// afterward, it is reported as a problem and its copies are tried last.
+/// A node is *flapping* if it has two outages within this time, or if it loses half of its probes. For the same time
+/// afterward, it is reported as a problem and its copies are tried last. In an outage, it is dead or answers no probes.
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 /// The shortest time between two changes from one node. It bounds the work that a node can cause.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
@@ -60,9 +60,11 @@ struct Status {
     alive: Option<Alive>,
     /// The last error since the last announcement.
     error: Option<String>,
+    probes: ProbeHistory,
     /// Why the node accepts no new connections, if [`probe`] has found that.
     probe_error: Option<String>,
-    died_at: Option<Instant>,
+    /// The start of the latest outage.
+    outage_at: Option<Instant>,
     /// The last time at which the node was found to be flapping.
     flapped_at: Option<Instant>,
 }
@@ -76,12 +78,36 @@ struct Alive {
 }
 
 impl Status {
-    fn record_death(&mut self) {
+    /// Counts an outage, unless it continues one that the probes have found.
+    fn record_outage(&mut self) {
+        if self.probes.is_blocked() {
+            return;
+        }
+
         let now = Instant::now();
-        if self.died_at.is_some_and(|at| now - at < FLAP_WINDOW) {
+        if self.outage_at.is_some_and(|at| now - at < FLAP_WINDOW) {
             self.flapped_at = Some(now);
         }
-        self.died_at = Some(now);
+        self.outage_at = Some(now);
+    }
+
+    /// Records the result of a probe. `None` is a success.
+    fn record_probe(&mut self, error: Option<io::Error>) {
+        let is_lost = error.as_ref().is_some_and(|error| error.kind() == io::ErrorKind::TimedOut);
+        let mut probes = self.probes;
+        probes.record(is_lost);
+
+        // A node that has died during the probe has its outage counted already.
+        if probes.is_blocked() && self.alive.is_some() {
+            self.record_outage();
+        }
+        if probes.is_lossy() {
+            self.flapped_at = Some(Instant::now());
+        }
+
+        let is_conclusive = !is_lost || probes.is_blocked();
+        self.probe_error = error.filter(|_| is_conclusive).map(|error| error.to_string());
+        self.probes = probes;
     }
 
     /// Returns whether the node was dead before.
@@ -93,6 +119,10 @@ impl Status {
         self.heard_at = Instant::now();
         self.error = None;
         was_dead
+    }
+
+    const fn is_suspect(&self) -> bool {
+        self.probes.has_losses() || self.probe_error.is_some()
     }
 
     fn is_flapping(&self) -> bool {
@@ -107,8 +137,9 @@ impl Link {
             heard_at: Instant::now(),
             alive: None,
             error: None,
+            probes: ProbeHistory::default(),
             probe_error: None,
-            died_at: None,
+            outage_at: None,
             flapped_at: None,
         };
         let handshakes = Semaphore::new(MAX_HANDSHAKES);
@@ -233,7 +264,7 @@ async fn detect_death(peers: &Peers, link: &Link) {
         let time_left = DEAD_AFTER.checked_sub(link.status.lock().heard_at.elapsed());
         if time_left.is_none() && link.close() {
             tracing::warn!(node = %link.node, "node is unreachable; resetting the connections to it");
-            link.status.lock().record_death();
+            link.status.lock().record_outage();
             peers.set_statuses(link, None);
         }
         sleep(time_left.unwrap_or(DEAD_AFTER)).await;
@@ -243,9 +274,8 @@ async fn detect_death(peers: &Peers, link: &Link) {
 /// Opens and resets a TCP connection at intervals, and every second after a loss. A failure resets nothing, because
 /// the open connections still work.
 async fn probe(link: &Link) {
-    let mut history = ProbeHistory::default();
     loop {
-        let is_suspect = history.has_losses() || link.status.lock().probe_error.is_some();
+        let is_suspect = link.status.lock().is_suspect();
         if is_suspect {
             tick::wait(HEARTBEAT).await;
         } else {
@@ -253,22 +283,12 @@ async fn probe(link: &Link) {
             timeout_at(tick::next(PROBE_INTERVAL), link.needs_probe.notified()).await.ok();
         }
 
-        let Some(address) = link.address() else {
+        let error = match link.address() {
+            Some(address) => within(PROBE_TIMEOUT, tunnel::dial(address)).await.err(),
             // The losses before a death must expire, or they would count against the node after its return.
-            history.record(false);
-            link.status.lock().probe_error = None;
-            continue;
+            None => None,
         };
-        let error = within(PROBE_TIMEOUT, tunnel::dial(address)).await.err();
-        let is_lost = error.as_ref().is_some_and(|error| error.kind() == io::ErrorKind::TimedOut);
-        history.record(is_lost);
-
-        let mut status = link.status.lock();
-        let is_conclusive = !is_lost || history.is_blocked();
-        status.probe_error = error.filter(|_| is_conclusive).map(|error| error.to_string());
-        if history.is_lossy() {
-            status.flapped_at = Some(Instant::now());
-        }
+        link.status.lock().record_probe(error);
     }
 }
 
@@ -366,6 +386,46 @@ impl Peers {
         {
             caller.reset.cancel();
             state.callers.remove(&peer);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Replays events: `x` is a lost probe, `.` a successful one, `D` a death and `A` an announcement.
+    fn is_flapping_after(events: &str) -> bool {
+        let link = Link::new(NodeId(1), None);
+        let address = SocketAddr::from(([127, 0, 0, 1], 4652));
+        let mut status = link.status.lock();
+        status.record_announcement(address);
+
+        for event in events.chars() {
+            match event {
+                'x' => status.record_probe(Some(io::ErrorKind::TimedOut.into())),
+                '.' => status.record_probe(None),
+                'D' => {
+                    status.alive = None;
+                    status.record_outage();
+                }
+                _ => _ = status.record_announcement(address),
+            }
+        }
+        status.is_flapping()
+    }
+
+    #[test]
+    fn two_outages_of_either_kind_are_flapping() {
+        for events in ["DAD", "D..Axxxxx", "xxxxx................D", "xxxxx................xxxxx"] {
+            assert!(is_flapping_after(events), "{events}");
+        }
+    }
+
+    #[test]
+    fn outage_that_both_heartbeats_and_probes_find_counts_once() {
+        for events in ["xxxxxxxxxxxx", "xxxxxD..A..", "xxxxDx..A..", "xxxxD................Axxxx"] {
+            assert!(!is_flapping_after(events), "{events}");
         }
     }
 }
