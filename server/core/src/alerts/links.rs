@@ -18,16 +18,17 @@ pub(super) fn explanation(state: &State, problem: &JobProblem) -> Option<AlertSu
     Some(subject_of(state.nodes.get(&alloc.node)?))
 }
 
-/// Returns a finding for each node that a peer cannot reach. The status is unknown while either end is lost.
+/// Returns a finding for each node that a peer cannot reach. The status is unknown while that node is lost.
 pub(super) fn findings(state: &State) -> impl Iterator<Item = Finding> {
     let mut reports = state.link_reports();
 
     state.nodes.values().filter(|node| !node.is_replaced()).filter_map(move |node| {
         let mut reports = reports.remove(node.identity.name.as_str())?;
-        reports.retain(|report| report.peer.is_up() && node.is_up());
+        // A lost peer cannot withdraw its report, which would keep the alert open until the peer is purged.
+        reports.retain(|report| report.peer.is_up());
 
-        let unknown = || (subject_of(node), SubjectStatus::Unknown);
-        Some(unreachable(state, node, &reports).map_or_else(unknown, Finding::from))
+        let condition = unreachable(state, node, &reports)?;
+        Some(if node.is_up() { condition.into() } else { (subject_of(node), SubjectStatus::Unknown) })
     })
 }
 

@@ -2,8 +2,8 @@ use proto::ids::JobKey;
 use proto::ingress::CopyState::{self, Errors, Reachable, Serving, Unanswered};
 use proto::ingress::Verdict;
 use proto::model::{
-    AllocStatus, Desired, Health, Job, MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, Port,
-    Route, StopReason,
+    AlertSubject, AllocStatus, Desired, Health, Job, MonitoredKind, MonitoredResource, MonitoredState,
+    NodeIdentity, Port, Route, StopReason,
 };
 
 use super::*;
@@ -238,6 +238,21 @@ fn node_that_is_cut_off_in_both_directions_is_one_alert() {
     }
     assert_eq!(summaries, ["n1, n2 cannot reach n0"]);
     assert_eq!(cluster.health(), Health::Healthy, "the service has moved to a node that works");
+}
+
+#[test]
+fn alert_about_a_link_outlasts_the_loss_of_the_node_but_not_of_the_witness() {
+    for (lost, stays_open) in [(0, true), (1, false)] {
+        let mut world = World::new(3);
+        report_unreachable(&mut world, 1, &["n0"]);
+        world.lose(world.node(lost));
+
+        let tunnel = AlertSubject::agent_condition("tunnel", "n0");
+        let mut findings = evaluate_cluster(&world.state, world.state.now).into_iter();
+        let is_unknown =
+            findings.any(|(subject, status)| subject == tunnel && matches!(status, SubjectStatus::Unknown));
+        assert_eq!(is_unknown, stays_open, "n{lost} is lost");
+    }
 }
 
 #[test]
