@@ -44,6 +44,9 @@ fn host_that_was_down_during_a_restore_follows_the_restored_data() {
     let (keys, time) = (stack.stored_keys(), stack.sql(CURRENT_TIME));
     stack.sql("delete from writes");
 
+    // `run` returns before `min_healthy_time` has passed, and a first deployment cannot end without one of its members.
+    stack.cluster.wait_job("db", "it is deployed", |status| status["deployment"]["status"] == "successful");
+
     let (_, host) = stack.member("name", "db.0");
     stack.cut_power(&[host]);
     stack.cluster.wait_for_nodes(3);
