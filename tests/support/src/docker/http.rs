@@ -47,7 +47,10 @@ pub fn call(
         head.extend([*line, "\r\n"]);
     }
     head.push_str("\r\n");
-    stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(body)).map_err(failed)?;
+
+    // Docker resets the connection if a body that it does not need arrives late, although it has executed the request.
+    stream.write_all(&[head.as_bytes(), body].concat()).map_err(failed)?;
+
     let mut response = Vec::new();
     stream.read_to_end(&mut response).map_err(failed)?;
     let end = response.windows(4).position(|window| window == b"\r\n\r\n");
