@@ -24,13 +24,13 @@ fn set_checks(cluster: &Cluster, commands: [&str; 2]) {
     }
 }
 
-fn start(more: impl Fn(&Cluster) -> String) -> (Cluster, Caller) {
+fn start(job: impl Fn(&Cluster) -> String) -> (Cluster, Caller) {
     let cluster = Cluster::start_for_names(3);
     cluster.run_ok(&["operator", "settings", "set", "node_timeout=15s"]);
     cluster.run_ok(&["alert", "add", "command", "/bin/true"]);
     set_checks(&cluster, ["true", "false"]);
 
-    let caller = deploy_with_caller(&cluster, &[database(&cluster, &more(&cluster))]);
+    let caller = deploy_with_caller(&cluster, &[job(&cluster)]);
     wait_for_slot(&caller, "db:80", 0);
     (cluster, caller)
 }
@@ -45,7 +45,9 @@ fn host_of(node: &str) -> usize {
 
 #[test]
 fn names_follow_the_roles_without_servers() {
-    let (mut cluster, caller) = start(|_| String::new());
+    // While both copies pass, a check that times out on a busy machine would make the other copy the primary.
+    let (mut cluster, caller) =
+        start(|cluster| database(cluster, "").replace("interval: 300ms", "interval: 300ms, timeout: 30s"));
     wait_for_slot(&caller, "db-replicas:80", 1);
     cluster.wait_output(&["status", "db"], &["healthy, primary", "healthy, replica"]);
     cluster.wait_output(&["service", "list"], &["primary db.0", "db-replicas.default.internal"]);
@@ -67,7 +69,7 @@ fn names_follow_the_roles_without_servers() {
 
 #[test]
 fn forwarded_port_accepts_the_names_of_roles_and_slots() {
-    let (cluster, _caller) = start(|_| String::new());
+    let (cluster, _caller) = start(|cluster| database(cluster, ""));
     cluster.wait_output(&["status", "db"], &["healthy, primary", "healthy, replica"]);
 
     for (name, copy) in [("db-replicas.default.internal", "db.1 port 80"), ("db-0", "db.0 port 80")] {
@@ -85,7 +87,7 @@ fn forwarded_port_accepts_the_names_of_roles_and_slots() {
 
 #[test]
 fn claim_without_confirmation_lasts_until_another_copy_has_one() {
-    let (mut cluster, caller) = start(|_| String::new());
+    let (mut cluster, caller) = start(|cluster| database(cluster, ""));
     let mut pooled = caller.open("db:80", |_| true);
 
     set_checks(&cluster, ["sleep 60", "false"]);
@@ -111,7 +113,7 @@ fn claim_without_confirmation_lasts_until_another_copy_has_one() {
 
 #[test]
 fn servers_learn_the_role_of_a_lost_copy_from_the_other_nodes() {
-    let (mut cluster, caller) = start(|_| "disconnect: {replace: false}".to_owned());
+    let (mut cluster, caller) = start(|cluster| database(cluster, "disconnect: {replace: false}"));
     let host = host_of(&caller.reach("db-1:80").node);
     cluster.cut(0, host);
     cluster.wait_output(&["alert", "list", "--json"], &["node_lost"]);
@@ -127,10 +129,8 @@ fn restart_takes_the_primary_last_and_waits_for_a_bounded_handover() {
     let (cluster, _) = start(|cluster| {
         let stops = cluster.shared_dir().join("stops");
         let script = format!("echo $MINIJOB_ALLOC_INDEX >>{}; sleep 600", stops.display());
-        format!(
-            "before_stop: [/bin/sh, -c, '{script}']\nstop_timeout: 3s\n{}",
-            jobs::version(1, "order: stop_first")
-        )
+        let handover = format!("before_stop: [/bin/sh, -c, '{script}']\nstop_timeout: 3s");
+        database(cluster, &format!("{handover}\n{}", jobs::version(1, "order: stop_first")))
     });
 
     cluster.run_ok(&["restart", "db"]);
@@ -141,7 +141,7 @@ fn restart_takes_the_primary_last_and_waits_for_a_bounded_handover() {
 
 #[test]
 fn new_check_is_tried_first_and_then_applied_in_place() {
-    let (cluster, caller) = start(|_| String::new());
+    let (cluster, caller) = start(|cluster| database(cluster, ""));
     let mut pooled = caller.open("db:80", |_| true);
     let file = cluster.file("db.yml");
     let run_with = |prefix: &str| {
