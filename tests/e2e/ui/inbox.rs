@@ -53,6 +53,8 @@ fn promote_and_acknowledge(browser: &Browser, cluster: &Cluster) {
         "update: {auto_revert: false}\nrestart: {attempts: 0}",
     ));
     browser.wait_text("#problem-web", "halted");
+    // The alert adds this button to the line, which would move `Roll back` away from a click in progress.
+    browser.wait_text("#problem-web", "Acknowledge");
     confirm(browser, "#problem-web", "Roll back", &[]);
     cluster.wait_job("web", "it is rolled back", |status| status["version"] == 4);
 }
