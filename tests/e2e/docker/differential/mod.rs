@@ -274,25 +274,46 @@ fn project_moves_to_minijob_and_back() {
     });
 }
 
-/// Both commands return when all services are healthy.
+/// Starts the shop on a new host and changes it three times. Both tools return when all services are healthy.
+fn time_start_and_changes(tool: Tool) -> Vec<Duration> {
+    let mut times = Vec::new();
+    host::run(tool, |host| {
+        host.define("shop", SHOP);
+        for mode in ["a", "b", "c", "d"] {
+            host.write("shop/.env", &format!("MODE={mode}"));
+            let began = Instant::now();
+            let output = host.command("shop", &["up", "-d", "--wait"], &["run", "compose.yml"]);
+            assert_eq!(output.code, 0, "{output:#?}");
+            times.push(began.elapsed());
+        }
+    });
+    times
+}
+
+/// Compares medians, because two starts with the same tool differ more than the tools do.
 #[test]
 #[ignore = "compares timings, which needs an idle machine: tests/run --long timings"]
 fn starting_and_changing_take_no_longer_than_under_compose() {
-    let [compose, minijob] = [Tool::Compose, Tool::Minijob].map(|tool| {
-        let mut times = Vec::new();
-        host::run(tool, |host| {
-            host.define("shop", SHOP);
-            for mode in ["a", "b", "c", "d"] {
-                host.write("shop/.env", &format!("MODE={mode}"));
-                let began = Instant::now();
-                let output = host.command("shop", &["up", "-d", "--wait"], &["run", "compose.yml"]);
-                assert_eq!(output.code, 0, "{output:#?}");
-                times.push(began.elapsed());
-            }
-        });
-        times[1..].sort();
-        println!("{tool:?}: start {:.2?}, changes {:.2?}", times[0], &times[1..]);
-        [times[0], times[2]]
+    const ROUNDS: usize = 7;
+
+    // The tools alternate, so that a slow period of the machine affects both.
+    let (mut compose, mut minijob) = (Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        compose.push(time_start_and_changes(Tool::Compose));
+        minijob.push(time_start_and_changes(Tool::Minijob));
+    }
+    println!("Compose: {compose:.2?}\nminijob: {minijob:.2?}");
+
+    let median = |mut times: Vec<Duration>| {
+        times.sort();
+        times[times.len() / 2]
+    };
+    let [compose, minijob] = [compose, minijob].map(|rounds| {
+        let starts = rounds.iter().map(|times| times[0]).collect();
+        let changes = rounds.iter().flat_map(|times| &times[1..]).copied().collect();
+        [median(starts), median(changes)]
     });
+
+    println!("medians of start and change: Compose {compose:.2?}, minijob {minijob:.2?}");
     assert!(minijob[0] <= compose[0] && minijob[1] <= compose[1], "{minijob:?} > {compose:?}");
 }
