@@ -2,6 +2,7 @@
 
 use std::io;
 
+use client_core::hold::earlier_task_may_fix;
 use proto::error::Error;
 use proto::ids::AllocId;
 use proto::model::{ExitReason, OomKills};
@@ -72,13 +73,23 @@ pub(super) async fn run(
 
 /// Pulls the task's image and checks that it could start, without starting it.
 pub(super) async fn prepare(ops: &TaskOps, request: OpenExec) -> Result<exec_end::Kind, exec_end::Kind> {
+    let assigned = request.one_off.as_ref().and_then(|task| task.assignment.as_ref()?.spec.clone());
+    let spec = assigned.and_then(|spec| client_core::spec::from_wire(spec).ok());
+    let task = request.task.clone();
+
     let mut alloc = ops.manager.start_one_off(request).await.map_err(|error| not_started(0, error))?;
     let is_prepared = |view: &View| view.status.state == proto::model::AllocState::Prepared;
     let decided = alloc.view.wait_for(|view| is_prepared(view) || view.status.state.is_terminal());
     if decided.await.is_ok_and(|view| is_prepared(&view)) {
         return Ok(exec_end::Kind::Code(0));
     }
-    Err(not_started(0, Error::refused(wait_for_exit(&mut alloc.view).await.to_string())))
+
+    // The task was prepared alone, but it will start after the hooks of its group.
+    let reason = wait_for_exit(&mut alloc.view).await;
+    if spec.is_some_and(|spec| earlier_task_may_fix(&spec.group, &task, &reason)) {
+        return Ok(exec_end::Kind::Code(0));
+    }
+    Err(not_started(0, Error::refused(reason.to_string())))
 }
 
 /// Returns the OOM kills in the task. The task of a process outlives its command, so its status may not have them yet.
