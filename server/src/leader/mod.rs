@@ -8,6 +8,7 @@ mod external_services;
 mod fitness;
 mod job_health;
 mod liveness;
+mod preparer;
 mod scheduler_loop;
 mod watchdog;
 

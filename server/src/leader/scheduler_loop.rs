@@ -10,16 +10,21 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use proto::ids::{JobKey, LeaderEpoch};
 use proto::time::Timestamp;
-use server_core::scheduler::{Decision, SchedulerState, SchedulingQueue, plan_split, schedule_with};
+use server_core::scheduler::{
+    Decision, Preparation, Preparations, SchedulerState, SchedulingQueue, plan_split, schedule_with,
+};
 use server_core::state::{COMMAND_BYTES_MAX, Kind, Outcome, Plan, State};
 
 use super::clock;
+use super::preparer::Preparer;
 use crate::cluster::Cluster;
 use crate::fsm::DirtyJobs;
 use crate::raft::ProposeError;
 use crate::sessions::LeaseTable;
+use crate::volumes::Agents;
 
 /// Maximum bytes of a plan in one command. The rest is reserved for the command itself.
 const PLAN_BYTES_MAX: usize = COMMAND_BYTES_MAX - 1024;
@@ -31,11 +36,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const BLOCKING_THRESHOLD: usize = 5000;
 
 /// Schedules jobs until canceled or until the leader epoch ends.
-pub(super) async fn run(cluster: Cluster, leases: LeaseTable, leader_epoch: LeaderEpoch) {
+pub(super) async fn run(cluster: Cluster, agents: Agents, leases: LeaseTable, leader_epoch: LeaderEpoch) {
     let _open = DirtyJobsGuard::open(&cluster);
     let seq = cluster.snapshot().last_plan_seq;
-    let (queue, memory) = (SchedulingQueue::default(), SchedulerState::default());
-    let mut scheduler = Scheduler { cluster, leases, leader_epoch, seq, queue, memory };
+    let (queue, mut memory) = (SchedulingQueue::default(), SchedulerState::default());
+    memory.preparations = Some(Preparations::default());
+    let preparer = Preparer::new(agents);
+    let mut scheduler = Scheduler { cluster, leases, leader_epoch, seq, queue, memory, preparer };
     while scheduler.run_once().await.is_continue() {}
     // The epoch's supervisor also sees that the epoch has ended, and cancels this task.
     std::future::pending().await
@@ -49,10 +56,14 @@ struct Scheduler {
     seq: u64,
     queue: SchedulingQueue,
     memory: SchedulerState,
+    preparer: Preparer,
 }
 
 impl Scheduler {
     async fn run_once(&mut self) -> ControlFlow<()> {
+        while let Some(finished) = self.preparer.next().now_or_never() {
+            self.finish_preparation(finished);
+        }
         let drained = self.dirty_jobs().drain();
         // Take the snapshot after draining, so that it contains the changes that marked these jobs.
         let state = self.cluster.snapshot();
@@ -62,10 +73,12 @@ impl Scheduler {
         self.memory.fences = self.leases.fences();
         self.queue.enqueue_changed(&state, drained.jobs, drained.gained, now);
         self.queue.enqueue_due(&state, now, &mut self.memory);
+        self.preparer.update(self.memory.preparations.iter().flat_map(Preparations::pending).collect());
         let jobs = self.queue.take(JOBS_PER_DECISION);
         if jobs.is_empty() {
             tokio::select! {
-                () = self.dirty_jobs().notified() => {}
+                finished = self.preparer.next() => self.finish_preparation(finished),
+                () = self.cluster.view().dirty_jobs().notified() => {}
                 () = clock::sleep_until(&self.cluster, self.queue.next_due()) => {}
             }
             return ControlFlow::Continue(());
@@ -77,6 +90,13 @@ impl Scheduler {
         let next = self.submit(decision, &jobs).await;
         self.dirty_jobs().done(&jobs);
         next
+    }
+
+    fn finish_preparation(&mut self, (preparation, result): (Preparation, Result<(), String>)) {
+        if let Some(preparations) = &mut self.memory.preparations {
+            preparations.finish(&preparation, result);
+        }
+        self.dirty_jobs().mark([preparation.job]);
     }
 
     /// Proposes a decision's plan in parts. If a part is not applied, the jobs are marked again.

@@ -174,8 +174,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     tasks.spawn(stop.clone().run_until_cancelled_owned(notify_when_leaderless(alerts.clone())));
     let leader = {
         let (cluster, membership) = (cluster.clone(), certificates.is_some().then(|| membership.clone()));
-        let monitored = hub.monitored().clone();
-        LeaderContext { cluster, membership, leases, monitored, alerts }
+        LeaderContext { cluster, membership, leases, hub: hub.clone(), alerts }
     };
     tasks.spawn(leader::run(leader, cluster.leadership(), stop.clone()));
     spawn_background_tasks((&tasks, &stop), &cluster, &hub, &membership, &certificates, &snapshots);

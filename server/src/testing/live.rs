@@ -66,10 +66,14 @@ impl LiveCluster {
             Hub::new(cluster.clone(), leases.clone(), crate::secrets::SecretStore::new(None, dir.path()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
         if lead {
-            let monitored = crate::sessions::ExternalServiceReports::default();
             let alerts = crate::alerts::Alerting::standalone(cluster.clone());
-            let context =
-                LeaderContext { cluster: cluster.clone(), membership: None, leases, monitored, alerts };
+            let context = LeaderContext {
+                cluster: cluster.clone(),
+                membership: None,
+                leases,
+                hub: hub.clone(),
+                alerts,
+            };
             tokio::spawn(leader::run(context, cluster.leadership(), stop.clone()));
         }
         Self { cluster, hub, _guard: stop.clone().drop_guard(), stop, dir }

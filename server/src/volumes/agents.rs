@@ -9,7 +9,7 @@ use proto::model::Volume;
 use proto::volumes::{FromReply, Input, Operation, Reply, Request};
 use proto::wire::v1::{self, exec_end, exec_input, exec_output};
 use proto::wire::volumes::{input_to_wire, reply_from_wire, request_to_wire};
-use server_core::state::State;
+use server_core::state::{State, VersionRecord};
 use tokio::sync::mpsc;
 
 use super::leader::{Leader, ThisServer};
@@ -43,6 +43,13 @@ impl Agents {
     #[must_use]
     pub fn new(cluster: Cluster, hub: Hub, requester: v1::Requester, namespace: String) -> Self {
         Self { leader: Arc::new(ThisServer { cluster, hub }), requester, namespace, transfer: None }
+    }
+
+    /// Makes requests that the leader needs for its own work.
+    #[must_use]
+    pub fn for_leader(cluster: Cluster, hub: Hub) -> Self {
+        let requester = v1::Requester { token: "leader".to_owned(), is_admin: true };
+        Self::new(cluster, hub, requester, String::new())
     }
 
     #[must_use]
@@ -81,6 +88,34 @@ impl Agents {
     /// Runs an operation until its first reply, which is discarded, or until it ends.
     pub async fn run(&self, node: NodeId, volumes: &[Volume], operation: Operation) -> Result<(), Error> {
         self.start(node, volumes, operation).await?.next().await.map(drop)
+    }
+
+    /// Lets `node` pull the images of a slot, and check the users, programs and permissions of its tasks.
+    pub async fn prepare_group(
+        &self,
+        state: &State,
+        version: &VersionRecord,
+        (group, index): (&str, u32),
+        node: NodeId,
+    ) -> Result<(), Error> {
+        let Some(spec) = version.job.groups.get(group).filter(|spec| spec.count > 0) else { return Ok(()) };
+
+        for task in spec.tasks.keys() {
+            let assignment = self.leader.one_off_assignment(state, version, (group, task), (index, node));
+            let alloc_id = assignment.alloc_id;
+            let one_off = Some(v1::OneOffTask {
+                assignment: Some(assignment),
+                prepare_only: true,
+                is_active: true,
+                ..Default::default()
+            });
+            let request = v1::OpenExec { alloc_id, task: task.clone(), one_off, ..Default::default() };
+
+            let prepared = self.open(node, request).await?.next().await;
+            prepared
+                .map_err(|error| Error::new(error.kind, format!("task `{task}` would not start {error}")))?;
+        }
+        Ok(())
     }
 
     pub(super) async fn open(&self, node: NodeId, request: v1::OpenExec) -> Result<Running, Error> {

@@ -8,7 +8,6 @@ use proto::ids::{NodeId, random_u64};
 use proto::model::{DataFlag, DataIds, Group, Liveness, Volume, VolumeSource};
 use proto::text::size;
 use proto::volumes::{Input, Inspection, Operation, Pass, Progress, Ticket};
-use proto::wire::v1;
 use server_core::scheduler::{check_target, choose_target};
 use server_core::state::volumes::{Phase, Step, Transfer, Unbound};
 use server_core::state::{JobRecord, State};
@@ -225,25 +224,7 @@ impl Driver {
 
         // The map keeps one slot of each group.
         for (group, index) in BTreeMap::from_iter(self.transfer.slots.clone()) {
-            let Some(spec) = version.job.groups.get(&group).filter(|spec| spec.count > 0) else { continue };
-            for task in spec.tasks.keys() {
-                let assignment =
-                    self.agents.leader.one_off_assignment(&state, version, (&group, task), (index, to));
-                let alloc_id = assignment.alloc_id;
-                let one_off = v1::OneOffTask {
-                    assignment: Some(assignment),
-                    prepare_only: true,
-                    is_active: true,
-                    ..Default::default()
-                };
-                let one_off = Some(one_off);
-                let request = v1::OpenExec { alloc_id, task: task.clone(), one_off, ..Default::default() };
-
-                let prepared = self.agents.open(to, request).await?.next().await;
-                prepared.map_err(|error| {
-                    Error::new(error.kind, format!("task `{task}` would not start {error}"))
-                })?;
-            }
+            self.agents.prepare_group(&state, version, (&group, index), to).await?;
         }
         Ok(())
     }

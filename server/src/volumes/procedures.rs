@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use proto::ids::{JobKey, NodeId};
-use proto::wire::v1::Requester;
 use server_core::state::State;
 
 use super::{Agents, evacuation, restore};
@@ -24,8 +23,7 @@ enum Procedure {
 
 pub async fn run(cluster: Cluster, hub: Hub) {
     let mut epochs = cluster.leader_epochs();
-    let requester = Requester { token: "leader".to_owned(), is_admin: true };
-    let agents = Agents::new(cluster, hub, requester, String::new());
+    let agents = Agents::for_leader(cluster, hub);
 
     while epochs.wait_for(Option::is_some).await.is_ok() {
         tokio::select! {

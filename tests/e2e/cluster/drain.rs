@@ -130,3 +130,24 @@ fn forced_drain_does_not_wait() {
     let again = cluster.run(&["node", "drain", "n1", "--force", "--json"]);
     assert_eq!((again.code, &again.json()["changed"]), (0, &false.into()), "{again:?}");
 }
+
+/// The next node checks the tasks before any of them has run there.
+#[test]
+fn colocated_job_moves_although_its_hook_installs_its_program() {
+    let cluster = Cluster::start_with_long_timeout(2);
+    let program = support::markers::Markers::new(cluster.dir()).path("sleep");
+    assert_eq!(cluster.run(&["node", "cordon", "n1"]).code, 0);
+    cluster.submit(&format!(
+        "name: shop\ncolocate: true\nupdate: {{min_healthy_time: 100ms}}\ngroups:\n  web:\n    tasks:
+      install: {{command: /bin/cp, args: [/bin/sleep, '{program}'], lifecycle: {{hook: prestart}}}}
+      server: {{command: '{program}', args: ['1000']}}\n"
+    ));
+    cluster.wait_job("shop", "it is healthy", |status| status["healthy"] == 1);
+    assert_eq!(cluster.run(&["node", "uncordon", "n1"]).code, 0);
+
+    std::fs::remove_file(&program).expect("the hook has installed the program");
+    assert_eq!(cluster.run(&["node", "drain", "--detach", "n0"]).code, 0);
+    cluster.wait_job("shop", "it is healthy on n1", |status| {
+        allocs_on(status, "n1").any(|alloc| alloc["healthy"] == true)
+    });
+}

@@ -6,6 +6,7 @@ mod containers;
 mod cpu_shares;
 mod differential;
 mod digests;
+mod drain;
 mod load;
 mod networks;
 mod previews;

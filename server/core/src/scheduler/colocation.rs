@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use proto::ids::NodeId;
 use proto::model::{Group, Job, JobType, Resources, Task};
+use proto::time::Timestamp;
 
 use super::capacity::ProposedCapacity;
 use super::decision::PlacementInfo;
 use super::explain::volumes::explain_unplaced_slots;
 use super::filter::Request;
 use super::filter::cache::FeasibilityCache;
+use super::preparation::PlannedMove;
 use super::reconcile::{GroupDiff, SlotRequest};
 use super::score::Candidates;
 use super::score::load::DepartingLoad;
@@ -21,7 +23,7 @@ use crate::state::{JobRecord, MoveCause, RolloutStep, State, VersionRecord, reru
 type Demand<'r> = Vec<(&'r String, &'r Arc<VersionRecord>, u32)>;
 
 pub(super) enum Search {
-    /// The job has this node after the decision.
+    /// The job has this node after the decision, or once that node has prepared it.
     Found(Option<NodeId>),
     /// The job keeps this node until another one fits.
     Stays(Option<NodeId>),
@@ -29,19 +31,22 @@ pub(super) enum Search {
     Failed(Box<Request>),
 }
 
-/// Finds a node if the job needs one, and changes `diffs` to start the job there, to move it, or to wait.
+/// Finds a node if the job needs one, and changes `diffs` to start the job there, to move it, or to wait. With a
+/// `planned` move, the job waits until its next node is prepared.
 pub(super) fn find_node(
     state: &State,
     record: &JobRecord,
     diffs: &mut [GroupDiff],
+    (mut planned, now): (Option<&mut PlannedMove>, Timestamp),
     capacity: &ProposedCapacity<'_>,
     cache: &mut FeasibilityCache,
 ) -> Search {
     let need = diffs.iter().enumerate().find_map(|(at, diff)| Some((at, diff.needs_node?)));
     let Some((at, cause)) = need else { return Search::Found(record.node) };
-    let Some(whole) = whole_job(state, record, (&diffs[at].group, cause), cache) else {
+    let Some(mut whole) = whole_job(state, record, (&diffs[at].group, cause), cache) else {
         return Search::Found(record.node);
     };
+    whole.impaired.extend(planned.iter().flat_map(|planned| planned.failed_nodes()));
     let mut slot = whole_slot(record);
     if cause == MoveCause::Rebalance {
         slot.only = record.rebalance.pending().next().map(|(_, it)| it.to);
@@ -50,17 +55,30 @@ pub(super) fn find_node(
         let rest = merge(state, record, &whole.group, &missing(state, record, *node, &[]), cache);
         rest.zip(capacity.table.index_of(*node)).is_some_and(|(rest, row)| rest.fits(row, capacity))
     };
-    let best = || {
+    let best = |slot: SlotRequest| {
         let mut candidates =
             Candidates::collect(state, &whole, capacity, std::iter::empty(), DepartingLoad::default(), 1);
         Some(candidates.take_best(&mut whole.clone(), &mut capacity.clone(), &slot)?.choice.node)
     };
-    let Some(node) = record.node.filter(|node| cause == MoveCause::Start && still_fits(node)).or_else(best)
-    else {
+    let own = record.node.filter(|node| cause == MoveCause::Start && still_fits(node));
+    // A node that has begun to pull the images remains the target, even if another one now scores higher.
+    let target = planned.as_ref().and_then(|planned| planned.target).filter(|_| slot.only.is_none());
+    let kept_target = target.and_then(|target| best(SlotRequest { only: Some(target), ..slot }));
+
+    let Some(node) = own.or(kept_target).or_else(|| best(slot)) else {
+        let retry_at = planned.as_mut().and_then(|planned| planned.give_up(now));
+        let obstacle = planned.and_then(|planned| planned.obstacle.clone());
         if cause == MoveCause::Rebalance {
             diffs.iter_mut().for_each(|diff| diff.deferred.clear());
-            diffs[at].steps.push(super::target_unavailable(state, &slot));
+            let unavailable = || super::target_unavailable(state, &slot);
+            diffs[at].steps.push(obstacle.map_or_else(unavailable, RolloutStep::FailRebalance));
             return Search::Found(record.node);
+        }
+        // Preemption would stop other jobs for one that may fail on their node too.
+        if let Some(retry_at) = retry_at {
+            diffs[at].wake_by(retry_at);
+            keep_running(diffs, obstacle.as_deref());
+            return Search::Stays(record.node);
         }
         if diffs.iter().all(|diff| diff.deferred.is_empty()) {
             return Search::Stays(record.node);
@@ -77,6 +95,13 @@ pub(super) fn find_node(
         return Search::Failed(Box::new(whole));
     };
     let moves = record.node.is_some_and(|own| own != node);
+    if let Some(planned) = planned.filter(|_| moves)
+        && !planned.choose(node)
+    {
+        keep_running(diffs, planned.obstacle.as_deref());
+        return Search::Found(Some(node));
+    }
+
     for diff in diffs.iter_mut() {
         let deferred = std::mem::take(&mut diff.deferred);
         diff.place.extend(deferred.into_iter().map(|slot| SlotRequest { only: Some(node), ..slot }));
@@ -88,6 +113,16 @@ pub(super) fn find_node(
     }
     diffs[at].steps.extend(moves.then_some(RolloutStep::Move(node, cause)));
     Search::Found(Some(node))
+}
+
+/// Drops the placements that need another node. They are reported as waiting only if there is an `obstacle`.
+fn keep_running(diffs: &mut [GroupDiff], obstacle: Option<&str>) {
+    for diff in diffs {
+        match obstacle {
+            Some(obstacle) => diff.block_deferred(obstacle),
+            None => diff.deferred.clear(),
+        }
+    }
 }
 
 /// Returns the slot that stands for the whole job.

@@ -18,6 +18,7 @@ mod place;
 pub mod plan_split;
 mod precedence;
 mod preemption;
+mod preparation;
 mod queue;
 mod rebalance;
 mod reconcile;
@@ -38,6 +39,7 @@ pub use failed_start::failed_starts;
 pub use maintenance::awaited_maintenance;
 pub use one_off::{OneOffPlacement, active_groups, place_one_off};
 pub use precedence::Precedence;
+pub use preparation::{Preparation, Preparations};
 pub use queue::SchedulingQueue;
 pub use rebalance::{RebalancePlan, plan_rebalance, shared_node_warnings};
 pub(crate) use reconcile::{fits_elsewhere, stop_time_of};
@@ -95,7 +97,7 @@ pub fn schedule_scored(
     scores: usize,
 ) -> Decision {
     let mut decision = Decision::default();
-    let SchedulerState { feasibility_cache: cache, reservations, fences } = &mut *memory;
+    let SchedulerState { feasibility_cache: cache, reservations, fences, preparations } = &mut *memory;
     let records = jobs.iter().filter_map(|key| state.jobs.get(key));
     let jobs: Vec<(&Arc<JobRecord>, Vec<GroupDiff>)> =
         records.map(|record| (record, reconcile(state, record, now, fences, cache))).collect();
@@ -109,14 +111,17 @@ pub fn schedule_scored(
     for (record, mut diffs) in jobs {
         let priority = record.current().job.priority;
         while let Some(holder) = holders.pop_if(|it| it.current().job.priority >= priority) {
-            match holder.node {
+            let target = preparations.as_ref().and_then(|all| all.target(&holder.key));
+            match target.or(holder.node) {
                 Some(node) => colocation::hold_capacity(state, holder, (node, &[]), &mut capacity, cache),
                 None => bound_slots::hold_capacity(state, holder, &[], &mut capacity, cache),
             }
         }
         capacity.release(&record.key);
         let first = decision.placements.len();
-        let search = colocation::find_node(state, record, &mut diffs, &capacity, cache);
+        let cause = diffs.iter().find_map(|diff| diff.needs_node);
+        let planned = preparations.as_mut().and_then(|all| all.plan(state, record, cause, now));
+        let search = colocation::find_node(state, record, &mut diffs, (planned, now), &capacity, cache);
         for diff in diffs {
             add_changes(state, record, &diff, &mut decision);
             let result = place_group(state, record, &diff, &mut capacity, cache, scores, &mut decision);
@@ -235,7 +240,7 @@ pub fn may_fit(
     memory: &mut SchedulerState,
 ) -> bool {
     let Some(record) = state.jobs.get(key) else { return false };
-    let SchedulerState { feasibility_cache: cache, reservations, fences } = memory;
+    let SchedulerState { feasibility_cache: cache, reservations, fences, .. } = memory;
     let capacity = ProposedCapacity::with_reservations(state, reservations);
     let diffs = reconcile(state, record, now, fences, cache);
     diffs.iter().filter(|diff| diff.needs_capacity()).any(|diff| {
@@ -357,6 +362,8 @@ pub struct SchedulerState {
     reservations: Reservations,
     /// The fences that may not have expired. The caller updates this before every decision.
     pub fences: Fences,
+    /// The colocated jobs that wait for their next node. With `None`, as in a dry run, jobs move at once.
+    pub preparations: Option<Preparations>,
 }
 
 #[cfg(test)]

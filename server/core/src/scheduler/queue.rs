@@ -96,6 +96,9 @@ impl SchedulingQueue {
             // Other jobs could not use the capacity that was freed on these nodes while they were reserved.
             self.freed_nodes.extend(released);
         }
+        if let Some(preparations) = &mut memory.preparations {
+            self.freed_nodes.extend(preparations.take_released(state));
+        }
         if self.blocked.is_empty() {
             self.freed_nodes.clear();
         }

@@ -19,7 +19,8 @@ use crate::backup::uploads;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
 use crate::raft::Leadership;
-use crate::sessions::{ExternalServiceReports, LeaseTable};
+use crate::sessions::{Hub, LeaseTable};
+use crate::volumes::Agents;
 
 /// Delay between leader epochs, so that epochs that keep failing do not flood the log.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,8 +31,7 @@ pub struct LeaderContext {
     /// Access to the other servers. `None` if there can be none.
     pub membership: Option<Membership>,
     pub leases: LeaseTable,
-    /// The external services and node conditions that agents report.
-    pub monitored: ExternalServiceReports,
+    pub hub: Hub,
     pub alerts: Alerting,
 }
 
@@ -114,7 +114,8 @@ async fn synchronize_clock(context: &LeaderContext) -> bool {
 fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()> {
     let cluster = || context.cluster.clone();
     let mut loops = JoinSet::new();
-    loops.spawn(scheduler_loop::run(cluster(), context.leases.clone(), leader_epoch));
+    let agents = Agents::for_leader(cluster(), context.hub.clone());
+    loops.spawn(scheduler_loop::run(cluster(), agents, context.leases.clone(), leader_epoch));
     loops.spawn(liveness::run(cluster(), context.leases.clone(), context.membership.clone()));
     if let Some(membership) = context.membership.clone() {
         loops.spawn(fitness::run(cluster(), context.leases.clone(), membership));
@@ -124,7 +125,7 @@ fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()
     loops.spawn(controller_loop::run(cluster(), "gc", GcController));
     loops.spawn(controller_loop::run(cluster(), "drain", DrainController));
     loops.spawn(controller_loop::run(cluster(), "mass_loss", MassLossController));
-    loops.spawn(external_services::run(cluster(), context.monitored.clone()));
+    loops.spawn(external_services::run(cluster(), context.hub.monitored().clone()));
     loops.spawn(job_health::run(cluster()));
     loops.spawn(watchdog::run(cluster()));
     loops.spawn(clock::tick(cluster()));

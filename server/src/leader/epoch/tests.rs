@@ -19,6 +19,13 @@ async fn cluster(dir: &std::path::Path) -> Cluster {
     cluster
 }
 
+fn context(cluster: &Cluster, dir: &std::path::Path) -> LeaderContext {
+    let leases = LeaseTable::default();
+    let hub = Hub::new(cluster.clone(), leases.clone(), crate::secrets::SecretStore::new(None, dir));
+    let alerts = Alerting::standalone(cluster.clone());
+    LeaderContext { cluster: cluster.clone(), membership: None, leases, hub, alerts }
+}
+
 fn leading(term: u64, is_leader: bool) -> Leadership {
     Leadership { term, is_leader, ..Leadership::default() }
 }
@@ -38,10 +45,7 @@ async fn wait_for_epoch(
 async fn losing_leadership_stops_loops_and_regaining_starts_new_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = cluster(dir.path()).await;
-    let leases = LeaseTable::default();
-    let monitored = crate::sessions::ExternalServiceReports::default();
-    let alerts = Alerting::standalone(cluster.clone());
-    let context = LeaderContext { cluster: cluster.clone(), membership: None, leases, monitored, alerts };
+    let context = context(&cluster, dir.path());
     let (leadership_tx, leadership) = watch::channel(leading(1, false));
     let stop = CancellationToken::new();
     let running = tokio::spawn(run(context, leadership, stop.clone()));
@@ -80,13 +84,7 @@ async fn losing_leadership_stops_loops_and_regaining_starts_new_epoch() {
 async fn epoch_of_another_server_ends_ours() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = cluster(dir.path()).await;
-    let context = LeaderContext {
-        cluster: cluster.clone(),
-        membership: None,
-        leases: LeaseTable::default(),
-        monitored: crate::sessions::ExternalServiceReports::default(),
-        alerts: Alerting::standalone(cluster.clone()),
-    };
+    let context = context(&cluster, dir.path());
     let stop = CancellationToken::new();
     let running = tokio::spawn(run(context, cluster.leadership(), stop.clone()));
     let ours = wait_for_epoch(&cluster, "the first epoch", |leader_epoch| leader_epoch.is_some()).await;

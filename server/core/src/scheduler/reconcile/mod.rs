@@ -72,7 +72,7 @@ impl GroupDiff {
         !self.place.is_empty() || self.needs_node.is_some()
     }
 
-    fn wake_by(&mut self, due: Timestamp) {
+    pub(super) fn wake_by(&mut self, due: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(due, |at| at.min(due)));
     }
 }

@@ -13,6 +13,7 @@ mod load;
 mod loss;
 mod mass_loss;
 mod placement;
+mod preparation;
 mod properties;
 mod rebalance;
 mod restore;
