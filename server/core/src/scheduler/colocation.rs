@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::ids::NodeId;
 use proto::model::{Group, Job, JobType, Resources, Task};
@@ -18,6 +19,9 @@ use super::score::Candidates;
 use super::score::load::DepartingLoad;
 use super::score::penalties::Penalties;
 use crate::state::{JobRecord, MoveCause, RolloutStep, State, VersionRecord, reruns_after_move};
+
+/// The time between two checks that a node which is preparing a job can still take it.
+const TARGET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The number of allocations of a group that need room, and the version that they receive.
 type Demand<'r> = Vec<(&'r String, &'r Arc<VersionRecord>, u32)>;
@@ -98,6 +102,8 @@ pub(super) fn find_node(
     if let Some(planned) = planned.filter(|_| moves)
         && !planned.choose(node)
     {
+        // The job has no allocation there yet, so a change of that node does not cause a decision.
+        diffs[at].wake_by(now.plus(TARGET_CHECK_INTERVAL));
         keep_running(diffs, planned.obstacle.as_deref());
         return Search::Found(Some(node));
     }

@@ -119,8 +119,7 @@ pub fn schedule_scored(
         }
         capacity.release(&record.key);
         let first = decision.placements.len();
-        let cause = diffs.iter().find_map(|diff| diff.needs_node);
-        let planned = preparations.as_mut().and_then(|all| all.plan(state, record, cause, now));
+        let planned = preparations.as_mut().and_then(|all| all.plan(state, record, &diffs, now));
         let search = colocation::find_node(state, record, &mut diffs, (planned, now), &capacity, cache);
         for diff in diffs {
             add_changes(state, record, &diff, &mut decision);

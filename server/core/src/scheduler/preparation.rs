@@ -10,6 +10,7 @@ use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::model::Desired;
 use proto::time::Timestamp;
 
+use super::reconcile::GroupDiff;
 use crate::state::{JobRecord, MoveCause, State};
 
 /// The time until the nodes are tried again, after all of them have failed.
@@ -75,10 +76,10 @@ impl Preparations {
         &mut self,
         state: &State,
         record: &JobRecord,
-        cause: Option<MoveCause>,
+        diffs: &[GroupDiff],
         now: Timestamp,
     ) -> Option<&mut PlannedMove> {
-        if !cause.is_some_and(|cause| can_wait(state, record, cause)) {
+        if !can_wait(state, record, diffs) {
             self.moves.remove(&*record.key);
             return None;
         }
@@ -111,7 +112,15 @@ impl Preparations {
 }
 
 /// Returns whether the job still runs on a node that it leaves voluntarily, and will start its current version.
-fn can_wait(state: &State, record: &JobRecord, cause: MoveCause) -> bool {
+fn can_wait(state: &State, record: &JobRecord, diffs: &[GroupDiff]) -> bool {
+    let Some(cause) = diffs.iter().find_map(|diff| diff.needs_node) else { return false };
+
+    // A draining node cannot refill a slot, so a wait would prolong that outage.
+    let has_empty_slot = diffs.iter().flat_map(|diff| &diff.deferred).any(|slot| slot.replaces.is_none());
+    if cause == MoveCause::Drain && has_empty_slot {
+        return false;
+    }
+
     let is_voluntary = matches!(cause, MoveCause::Drain | MoveCause::Rebalance | MoveCause::Constraints);
     let is_running = state.colocated_allocs(record).any(|it| it.desired == Desired::Run && it.has_started());
     is_voluntary && is_running && record.starts_afresh(cause)
@@ -140,8 +149,11 @@ impl PlannedMove {
         (self.target, self.is_prepared) = (None, false);
 
         // The nodes usually fail for the same reason.
-        let error = self.failures.values().next();
-        self.obstacle = error.map(|error| format!("no other node can start the whole job: {error}"));
+        if let Some(error) = self.failures.values().next() {
+            self.obstacle = Some(format!("no other node can start the whole job: {error}"));
+        }
+
+        // An earlier obstacle counts too. Otherwise each retry would preempt other jobs again.
         self.obstacle.as_ref()?;
         Some(*self.retry_at.get_or_insert(now.plus(RETRY_DELAY)))
     }

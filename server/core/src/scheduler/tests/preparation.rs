@@ -123,6 +123,39 @@ fn result_from_an_abandoned_target_is_ignored() {
 }
 
 #[test]
+fn job_is_evaluated_again_while_it_waits() {
+    let mut leader = Leader::draining(2);
+    let state = &leader.world.state;
+    let decision = schedule_with(state, &[shop().key], state.now, &mut leader.memory);
+    assert_eq!(decision.wake_at.get(&shop().key), Some(&state.now.plus(Duration::from_secs(5))));
+}
+
+#[test]
+fn retry_preempts_nothing() {
+    let mut leader = Leader::draining(2);
+    leader.world.state.settings.preemption = true;
+    assert_eq!(leader.settle(), Some(1));
+    leader.finish(Err("no image"));
+    assert_eq!(leader.settle(), None);
+
+    leader.world.put(Job { priority: 1, ..with_resources(job("other", 1), 2000, 1) });
+    leader.settle();
+    leader.world.advance(30_000);
+    assert_eq!((leader.settle(), leader.world.allocs_on(1)), (None, vec![("other.0".to_owned(), true)]));
+}
+
+#[test]
+fn drained_job_with_an_empty_slot_moves_at_once() {
+    let mut leader = Leader::draining(2);
+    assert_eq!(leader.settle(), Some(1));
+
+    let failed = leader.world.live("shop")[0];
+    report_exit(&mut leader.world, failed, ExitReason::Exit(1));
+    leader.world.advance(60_000);
+    assert_eq!((leader.settle(), leader.position().0), (None, 1));
+}
+
+#[test]
 fn job_that_no_longer_runs_moves_at_once() {
     for is_lost in [true, false] {
         let mut leader = Leader::draining(2);
