@@ -51,8 +51,13 @@ pub fn finish(
 /// downloading the program or writing an environment file. Such a failure does not fail the preparation.
 #[must_use]
 pub fn earlier_task_may_fix(group: &Group, task: &str, reason: &ExitReason) -> bool {
-    has_earlier_task(group, task)
-        && matches!(reason, ExitReason::StartFailed { step, job_fault: true, .. } if PROVIDABLE_STEPS.contains(&step.as_str()))
+    has_earlier_task(group, task) && is_providable(reason)
+}
+
+/// Returns whether a start has failed for lack of something that a task can create.
+#[must_use]
+pub fn is_providable(reason: &ExitReason) -> bool {
+    matches!(reason, ExitReason::StartFailed { step, job_fault: true, .. } if PROVIDABLE_STEPS.contains(&step.as_str()))
 }
 
 /// Returns whether another task of the group runs before `task`.

@@ -9,7 +9,7 @@ use proto::model::Volume;
 use proto::volumes::{FromReply, Input, Operation, Reply, Request};
 use proto::wire::v1::{self, exec_end, exec_input, exec_output};
 use proto::wire::volumes::{input_to_wire, reply_from_wire, request_to_wire};
-use server_core::state::{State, VersionRecord};
+use server_core::state::{State, VersionRecord, follows_step_after_move};
 use tokio::sync::mpsc;
 
 use super::leader::{Leader, ThisServer};
@@ -106,6 +106,7 @@ impl Agents {
             let one_off = Some(v1::OneOffTask {
                 assignment: Some(assignment),
                 prepare_only: true,
+                follows_step: follows_step_after_move(&version.job, spec),
                 is_active: true,
                 ..Default::default()
             });

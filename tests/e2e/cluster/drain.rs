@@ -151,3 +151,27 @@ fn colocated_job_moves_although_its_hook_installs_its_program() {
         allocs_on(status, "n1").any(|alloc| alloc["healthy"] == true)
     });
 }
+
+#[test]
+fn colocated_job_moves_although_its_step_installs_its_program() {
+    let cluster = Cluster::start_with_long_timeout(2);
+    let program = support::markers::Markers::new(cluster.dir()).path("sleep");
+    assert_eq!(cluster.run(&["node", "cordon", "n1"]).code, 0);
+    cluster.submit(&format!(
+        "name: shop\ncolocate: true\ngroups:
+  install:
+    type: batch
+    tasks: {{copy: {{command: /bin/cp, args: [/bin/sleep, '{program}']}}}}
+  web:
+    depends_on: [{{group: install, condition: completed}}]
+    tasks: {{server: {{command: '{program}', args: ['1000']}}}}\n"
+    ));
+    cluster.wait_job("shop", "it is healthy", |status| status["healthy"] == 1);
+    assert_eq!(cluster.run(&["node", "uncordon", "n1"]).code, 0);
+
+    std::fs::remove_file(&program).expect("the step has installed the program");
+    assert_eq!(cluster.run(&["node", "drain", "--detach", "n0"]).code, 0);
+    cluster.wait_job("shop", "it is healthy on n1", |status| {
+        allocs_on(status, "n1").any(|alloc| alloc["group"] == "web" && alloc["healthy"] == true)
+    });
+}

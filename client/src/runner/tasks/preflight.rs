@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use client_core::hold::{PrepareFailure, earlier_task_may_fix, has_earlier_task};
+use client_core::hold::{PrepareFailure, earlier_task_may_fix, has_earlier_task, is_providable};
 use client_core::spec::Spec;
 use futures::future::try_join_all;
 use nix::errno::Errno;
@@ -48,11 +48,14 @@ async fn prepare_task(
 ) -> Result<(), ExitReason> {
     check_volumes(context, spec, &id.task).await?;
     let start = match resolve_start(context, spec, &id).await {
-        Err(reason) if !earlier_task_may_fix(&spec.group, &id.task, &reason) => return Err(reason),
-        result => result.ok(),
+        Ok(start) => Ok(Some(start)),
+        Err(reason) if earlier_task_may_fix(&spec.group, &id.task, &reason) => Ok(None),
+        // The caller of a one-off task knows the other tasks. It may accept this failure, and then needs the image.
+        Err(reason) if spec.one_off.is_some() && is_providable(&reason) => Err(reason),
+        Err(reason) => return Err(reason),
     };
     let Some(settings) = spec.group.tasks[&id.task].container() else {
-        let Some(start) = start else { return Ok(()) };
+        let Some(start) = start? else { return Ok(()) };
         let spec = spec.clone();
         return with_node(context, AllocId(id.alloc), spec.job_key(), move |node, root| {
             check_process(&spec, &start, node, root)
@@ -71,7 +74,7 @@ async fn prepare_task(
         container.mark_pulled();
     }
     context.driver.containers().pull(id, container).await?;
-    let Some(mut start) = start else { return Ok(()) };
+    let Some(mut start) = start? else { return Ok(()) };
     // An earlier task may create a device, for example by loading a kernel module.
     if let Program::Container(container) = &mut start.program
         && has_earlier_task(&spec.group, &start.id.task)

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use client_core::hold::earlier_task_may_fix;
+use client_core::hold::{has_earlier_task, is_providable};
 use proto::error::Error;
 use proto::ids::AllocId;
 use proto::model::{ExitReason, OomKills};
@@ -75,7 +75,8 @@ pub(super) async fn run(
 pub(super) async fn prepare(ops: &TaskOps, request: OpenExec) -> Result<exec_end::Kind, exec_end::Kind> {
     let assigned = request.one_off.as_ref().and_then(|task| task.assignment.as_ref()?.spec.clone());
     let spec = assigned.and_then(|spec| client_core::spec::from_wire(spec).ok());
-    let task = request.task.clone();
+    let follows_hook = spec.is_some_and(|spec| has_earlier_task(&spec.group, &request.task));
+    let follows_step = request.one_off.as_ref().is_some_and(|task| task.follows_step);
 
     let mut alloc = ops.manager.start_one_off(request).await.map_err(|error| not_started(0, error))?;
     let is_prepared = |view: &View| view.status.state == proto::model::AllocState::Prepared;
@@ -84,9 +85,9 @@ pub(super) async fn prepare(ops: &TaskOps, request: OpenExec) -> Result<exec_end
         return Ok(exec_end::Kind::Code(0));
     }
 
-    // The task was prepared alone, but it will start after the hooks of its group.
+    // The task was prepared alone, but it will start after the hooks of its group and the steps of its job.
     let reason = wait_for_exit(&mut alloc.view).await;
-    if spec.is_some_and(|spec| earlier_task_may_fix(&spec.group, &task, &reason)) {
+    if (follows_hook || follows_step) && is_providable(&reason) {
         return Ok(exec_end::Kind::Code(0));
     }
     Err(not_started(0, Error::refused(reason.to_string())))

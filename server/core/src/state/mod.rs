@@ -68,7 +68,7 @@ pub(crate) use history::events::truncate_tail;
 pub use history::events::{EventLog, RecentEvents, list_some};
 #[cfg(any(test, feature = "testing"))]
 pub use invariants::Violation;
-pub use jobs::colocation::{MoveCause, reruns_after_move};
+pub use jobs::colocation::{MoveCause, follows_step_after_move, reruns_after_move};
 pub use jobs::dependents::Dependents;
 pub use jobs::group_state::{FailedSlot, GroupState, Restarting, Wait};
 pub use jobs::images;

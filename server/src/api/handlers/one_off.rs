@@ -45,6 +45,7 @@ pub(super) async fn start(
         busy_volumes: placed.busy_volumes,
         has_kept_volumes: placed.has_kept_volumes,
         prepare_only: false,
+        follows_step: false,
     };
     let request = v1::OpenExec {
         alloc_id,

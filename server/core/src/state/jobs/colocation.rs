@@ -108,6 +108,14 @@ pub fn reruns_after_move(job: &Job, name: &str, group: &Group) -> bool {
     !group.kind.is_per_node() && (!group.kind.is_batch() || is_repeatable_step())
 }
 
+/// Returns whether a step may run on the job's next node before `group` starts there.
+#[must_use]
+pub fn follows_step_after_move(job: &Job, group: &Group) -> bool {
+    let is_step = |name: &str, other: &Group| other.kind.is_batch() && reruns_after_move(job, name, other);
+    let waits = group.depends_on.iter().any(|dependency| dependency.job.is_none());
+    job.colocate && waits && job.groups.iter().any(|(name, other)| is_step(name, other))
+}
+
 impl State {
     /// Returns the colocated allocations that are neither terminal nor lost. They are all on one node, which
     /// is not yet the job's node while they stop for a move.
