@@ -194,7 +194,8 @@ pub struct Waiting {
     /// A suggested fix, including a command to run. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advice: String,
-    /// Whether the allocations wait only for other groups of their job, which is part of a normal start.
+    /// Whether the allocations wait only for their own job: for its other groups, or for its preparation on its next
+    /// node. Such a wait is part of a normal start or move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_for_own_group: bool,
 }

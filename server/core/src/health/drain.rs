@@ -56,6 +56,7 @@ fn blocker(state: &State, alloc: &Alloc, node: &str) -> Option<DrainBlocker> {
     let name = group_name(&key.to_string(), group);
     let force = format!("run `minijob node drain {node} --force` to stop it now");
     let halt = state.halts(record, group).find(|halt| halt.cause == RolloutReason::Drain);
+    let wait = record.group(group).and_then(|group| group.wait.as_ref());
     let (message, advice) = if record.spec_of(alloc)?.kind.is_batch() {
         (format!("{name} is a batch job that is still running"), format!("wait until it ends, or {force}"))
     } else if let Some(message) = state.describe_awaited_replicas(alloc) {
@@ -63,7 +64,9 @@ fn blocker(state: &State, alloc: &Alloc, node: &str) -> Option<DrainBlocker> {
     } else if let Some(halt) = halt {
         let advice = format!("fix the cause that `minijob events {key}` shows, or {force}");
         (halt_message(record, group, halt), advice)
-    } else if let Some(wait) = &record.group(group)?.wait {
+    } else if let Some(wait) = wait.filter(|wait| wait.is_for_own_group) {
+        (format!("{name} cannot move yet: {}", wait.message), format!("wait until it moves, or {force}"))
+    } else if let Some(wait) = wait {
         (format!("{name} cannot move: {}", wait.message), advice(state, record, group))
     } else {
         // A replacement that is merely starting needs no explanation.

@@ -100,10 +100,11 @@ pub(super) fn find_node(
     };
     let moves = record.node.is_some_and(|own| own != node);
     if let Some(planned) = planned.filter(|_| moves)
-        && !planned.choose(node)
+        && !planned.choose(node, now)
     {
         // The job has no allocation there yet, so a change of that node does not cause a decision.
         diffs[at].wake_by(now.plus(TARGET_CHECK_INTERVAL));
+        report_if_slow(diffs, planned, &state.node_name(node), now);
         keep_running(diffs, planned.obstacle.as_deref());
         return Search::Found(Some(node));
     }
@@ -121,7 +122,16 @@ pub(super) fn find_node(
     Search::Found(Some(node))
 }
 
-/// Drops the placements that need another node. They are reported as waiting only if there is an `obstacle`.
+/// Reports the wait for the node `target`. Most preparations find their images present, and end too soon for that.
+fn report_if_slow(diffs: &mut [GroupDiff], planned: &PlannedMove, target: &str, now: Timestamp) {
+    let is_slow = now.since(planned.chosen_at) >= TARGET_CHECK_INTERVAL;
+    if is_slow && planned.obstacle.is_none() {
+        let message = format!("waiting for node {target} to pull the images and check the tasks");
+        diffs.iter_mut().for_each(|diff| diff.await_preparation(&message));
+    }
+}
+
+/// Drops the placements that need another node. With an `obstacle`, they are reported as blocked.
 fn keep_running(diffs: &mut [GroupDiff], obstacle: Option<&str>) {
     for diff in diffs {
         match obstacle {

@@ -283,7 +283,8 @@ fn place_group<'s>(
     for slot in &diff.place {
         by_version.entry(slot.fallback.unwrap_or(current.version)).or_default().push(*slot);
     }
-    let waits = [&diff.dependency_wait, &diff.failure_wait, &diff.loss_wait, &diff.node_wait];
+    let waits =
+        [&diff.dependency_wait, &diff.preparation_wait, &diff.failure_wait, &diff.loss_wait, &diff.node_wait];
     let mut reasons: Vec<String> = waits.into_iter().filter(|wait| !wait.is_empty()).cloned().collect();
     // Slots that are blocked for other reasons are reported too, but freed capacity does not wake them.
     let mut count = diff.blocked;
@@ -312,7 +313,7 @@ fn place_group<'s>(
         }
         if !unplaced.is_empty() {
             decision.blocked.insert(key.clone());
-            count += u32::try_from(unplaced.len()).unwrap_or(u32::MAX);
+            count += diff.uncounted(&unplaced);
             let is_drain = unplaced.iter().all(SlotRequest::is_drained);
             let prefix = if is_drain { "its node is draining, and no other node can take it: " } else { "" };
             reasons.push(format!("{prefix}{message}"));
@@ -342,15 +343,18 @@ fn changed_wait(
         return None;
     }
 
-    let is_only_for_dependencies = !message.is_empty() && message == diff.dependency_wait;
+    let routine = [diff.dependency_wait.as_str(), diff.preparation_wait.as_str()];
+    let routine: Vec<&str> = routine.into_iter().filter(|wait| !wait.is_empty()).collect();
+    let is_routine = !message.is_empty() && message == routine.join("; ");
+    let awaits_other_job =
+        || !diff.dependency_wait.is_empty() && dependencies::awaits_other_job(state, record, &diff.group);
     Some(PlanWait {
         job: record.key.as_ref().clone(),
         version: record.current().version,
         group: diff.group.clone(),
         count,
         message,
-        is_for_own_group: is_only_for_dependencies
-            && !dependencies::awaits_other_job(state, record, &diff.group),
+        is_for_own_group: is_routine && !awaits_other_job(),
     })
 }
 

@@ -38,6 +38,8 @@ pub struct Preparations {
 pub(super) struct PlannedMove {
     version: JobVersion,
     pub(super) target: Option<NodeId>,
+    /// When `target` was chosen.
+    pub(super) chosen_at: Timestamp,
     is_prepared: bool,
     /// The nodes that have failed since the last retry, and their errors.
     failures: BTreeMap<NodeId, String>,
@@ -85,9 +87,10 @@ impl Preparations {
         }
 
         let version = record.current().version;
-        let planned = self.moves.entry((*record.key).clone()).or_insert_with(|| PlannedMove::new(version));
+        let planned =
+            self.moves.entry((*record.key).clone()).or_insert_with(|| PlannedMove::new(version, now));
         if planned.version != version {
-            *planned = PlannedMove::new(version);
+            *planned = PlannedMove::new(version, now);
         }
         if planned.retry_at.take_if(|at| *at <= now).is_some() {
             planned.failures.clear();
@@ -127,9 +130,17 @@ fn can_wait(state: &State, record: &JobRecord, diffs: &[GroupDiff]) -> bool {
 }
 
 impl PlannedMove {
-    fn new(version: JobVersion) -> Self {
+    fn new(version: JobVersion, now: Timestamp) -> Self {
         let failures = BTreeMap::new();
-        Self { version, target: None, is_prepared: false, failures, retry_at: None, obstacle: None }
+        Self {
+            version,
+            target: None,
+            chosen_at: now,
+            is_prepared: false,
+            failures,
+            retry_at: None,
+            obstacle: None,
+        }
     }
 
     pub(super) fn failed_nodes(&self) -> impl Iterator<Item = NodeId> {
@@ -137,9 +148,10 @@ impl PlannedMove {
     }
 
     /// Makes `node` the target, and returns whether it has prepared the job.
-    pub(super) fn choose(&mut self, node: NodeId) -> bool {
+    pub(super) fn choose(&mut self, node: NodeId, now: Timestamp) -> bool {
         if self.target != Some(node) {
-            (self.target, self.is_prepared, self.retry_at) = (Some(node), false, None);
+            (self.target, self.chosen_at) = (Some(node), now);
+            (self.is_prepared, self.retry_at) = (false, None);
         }
         self.is_prepared
     }

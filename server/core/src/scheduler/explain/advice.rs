@@ -19,13 +19,16 @@ use crate::scheduler::filter::{FilterReason, Request, group_allocs};
 use crate::state::{Alloc, JobRecord, MoveCause, NodeRecord, Row, State};
 
 /// Suggests how to make one more allocation of a group fit. Returns an empty string if there is no known
-/// obstacle or the group is waiting for a dependency or an unknown allocation.
+/// obstacle or the group is waiting for a dependency, a preparation or an unknown allocation.
 ///
 /// Scans all nodes.
 #[must_use]
 pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
     if has_unmet_dependency(state, record, group) || state.slot_hold(record, group, None, state.now).is_some()
     {
+        return String::new();
+    }
+    if record.group(group).and_then(|it| it.wait.as_ref()).is_some_and(|wait| wait.is_for_own_group) {
         return String::new();
     }
     let access = record.spec(group).map(|spec| state.volume_access(record, group, spec, 0));

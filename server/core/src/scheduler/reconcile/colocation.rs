@@ -159,9 +159,18 @@ impl GroupDiff {
     /// Reports the deferred placements as waiting.
     pub(in crate::scheduler) fn block_deferred(&mut self, message: &str) {
         if !self.deferred.is_empty() {
-            self.blocked += u32::try_from(self.deferred.len()).unwrap_or(u32::MAX);
+            self.blocked += self.uncounted(&self.deferred);
             self.deferred.clear();
             message.clone_into(&mut self.node_wait);
+        }
+    }
+
+    /// Like [`Self::block_deferred`], for a wait that is part of a normal move and raises no alert.
+    pub(in crate::scheduler) fn await_preparation(&mut self, message: &str) {
+        if !self.deferred.is_empty() {
+            self.blocked += self.uncounted(&self.deferred);
+            self.deferred.clear();
+            message.clone_into(&mut self.preparation_wait);
         }
     }
 }

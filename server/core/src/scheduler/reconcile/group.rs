@@ -156,7 +156,8 @@ impl<'a> GroupView<'a> {
         let waits_for = self.dependency_wait();
         let outdated = self.active.iter().filter(|alloc| !self.is_current(alloc));
         if !waits_for.is_empty() {
-            diff.blocked = u32::try_from(outdated.count()).unwrap_or(u32::MAX);
+            diff.outdated = outdated.map(|alloc| alloc.id).collect();
+            diff.blocked = u32::try_from(diff.outdated.len()).unwrap_or(u32::MAX);
             return waits_for;
         }
         let is_live = !self.deployment.has_failed() && !self.deployment.is_paused();

@@ -50,6 +50,8 @@ pub(super) struct GroupDiff {
     pub(super) wake_at: Option<Timestamp>,
     /// The number of allocations that may not start yet, including replacements of outdated ones.
     pub(super) blocked: u32,
+    /// The outdated allocations that wait for a dependency. They count toward `blocked`.
+    outdated: BTreeSet<AllocId>,
     /// The message about unmet dependencies, or empty.
     pub(super) dependency_wait: String,
     /// The message about lost allocations that may not be replaced yet, or empty. Those slots count toward
@@ -63,6 +65,8 @@ pub(super) struct GroupDiff {
     pub(super) deferred: Vec<SlotRequest>,
     /// The message about placements that got no node or wait for volumes, or empty. Those slots count toward `blocked`.
     pub(super) node_wait: String,
+    /// The message about placements whose next node still prepares the job, or empty. Those slots count toward `blocked`.
+    pub(super) preparation_wait: String,
     /// This system group has no eligible node.
     pub(super) has_no_nodes: bool,
 }
@@ -70,6 +74,12 @@ pub(super) struct GroupDiff {
 impl GroupDiff {
     pub(super) fn needs_capacity(&self) -> bool {
         !self.place.is_empty() || self.needs_node.is_some()
+    }
+
+    /// Returns how many of `slots` do not count toward `blocked` yet. A drain may replace an outdated allocation.
+    pub(super) fn uncounted(&self, slots: &[SlotRequest]) -> u32 {
+        let is_counted = |slot: &SlotRequest| slot.replaces.is_some_and(|it| self.outdated.contains(&it.old));
+        u32::try_from(slots.iter().filter(|slot| !is_counted(slot)).count()).unwrap_or(u32::MAX)
     }
 
     pub(super) fn wake_by(&mut self, due: Timestamp) {

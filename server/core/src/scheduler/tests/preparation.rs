@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
+use proto::view::Health;
+
 use super::*;
+use crate::health::{drain_blockers, group_counts, job_health};
 use crate::scheduler::{Preparation, Preparations, SchedulerState, schedule_with};
+
+const PREPARING: &str = "waiting for node n1 to pull the images and check the tasks";
 
 /// A cluster whose leader prepares moves. The job `shop` runs on `n0`, and requests 3 of a node's 4 cores.
 struct Leader {
@@ -187,4 +192,37 @@ fn target_holds_the_capacity_until_the_drain_is_canceled() {
     leader.world.cancel_drain(0);
     assert_eq!((leader.settle(), leader.position()), (None, (0, 2)));
     assert_eq!(leader.preparations().take_released(&state), [leader.world.node(1)]);
+}
+
+#[test]
+fn slow_preparation_is_reported_without_an_alert() {
+    let mut leader = Leader::draining(2);
+    assert_eq!((leader.settle(), leader.wait()), (Some(1), ""));
+
+    leader.world.advance(5000);
+    assert_eq!((leader.settle(), leader.position(), leader.wait()), (Some(1), (0, 2), PREPARING));
+    let state = &leader.world.state;
+    let record = state.jobs.get(&shop().key).expect("the job exists");
+    assert_eq!(job_health(state, record, &group_counts(state, record), state.now).health, Health::Healthy);
+    let blockers = drain_blockers(state, state.nodes.get(&leader.world.node(0)).expect("the node exists"));
+    assert_eq!(blockers[0].message, format!("shop cannot move yet: {PREPARING}"));
+
+    leader.finish(Ok(()));
+    assert_eq!((leader.settle(), leader.position(), leader.wait()), (None, (1, 0), ""));
+}
+
+#[test]
+fn missed_progress_deadline_names_the_preparation() {
+    let (mut leader, mut next) = (Leader::new(2), shop());
+    next.groups.values_mut().for_each(|group| group.placement.node = Some("n1".into()));
+    leader.world.put(next);
+    leader.settle();
+    leader.world.advance(5000);
+    leader.settle();
+
+    leader.world.advance(3_600_000);
+    assert_eq!((leader.settle(), leader.position()), (None, (0, 2)));
+    let record = leader.world.state.jobs.get(&shop().key).expect("the job exists");
+    let failure = record.versions.iter().find_map(|version| version.deployment.failure());
+    assert!(failure.is_some_and(|it| it.message.ends_with(PREPARING)), "{failure:?}");
 }

@@ -26,6 +26,9 @@ pub(super) fn next_of_job(state: &State, record: &JobRecord) -> Vec<ExplanationL
             let when = match at {
                 Some(_) => "the fence of the lost allocation expires",
                 None if reschedule.is_blocked_by_dependency() => "its dependencies are met",
+                None if group_state.wait.as_ref().is_some_and(|wait| wait.is_for_own_group) => {
+                    "its next node is prepared"
+                }
                 None => "a node can run it",
             };
             let advice = if advice.is_empty() { advice } else { format!("; {advice}") };
