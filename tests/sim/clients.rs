@@ -15,7 +15,7 @@ use support::rng::Rng;
 use crate::event::Event;
 use crate::log::Proposer;
 use crate::sim::{FAULT_PERIOD, Sim, trace_line};
-use crate::{releases, roles};
+use crate::{moves, releases, roles};
 
 /// All client requests of a run.
 #[derive(Default)]
@@ -61,6 +61,9 @@ impl Sim {
                 && roles::SEEDS_WITH_ROLES.contains(&self.seed)
             {
                 roles::add_checks(job);
+            }
+            if let Operation::Job(Kind::PutJob { job, .. }) = &mut kind {
+                job.colocate |= moves::SEEDS_WITH_MOVES.contains(&self.seed);
             }
 
             let id = RequestId(u128::from(self.seed) << 64 | u128::from(number + 1));

@@ -241,6 +241,7 @@ impl Sim {
             }
             self.propose(lead, Proposer::Liveness, Kind::NodeLiveness(ended), NO_REQUEST_ID);
         }
+        self.finish_preparations(lead);
         self.run_controllers(lead);
         self.schedule_all(lead);
     }
@@ -270,6 +271,7 @@ impl Sim {
             let Some(leader) = self.leader(lead).filter(|leader| !leader.is_stepping_clock) else { return };
             let (Some(epoch), None) = (leader.epoch, &leader.plan) else { return };
             leader.memory.fences = bug.fences(Fences { now: Some(boot), ..leader.fences.clone() });
+            leader.memory.preparations.get_or_insert_default();
             let (dirty, gained) = (std::mem::take(&mut leader.dirty), std::mem::take(&mut leader.gained));
             leader.queue.enqueue_changed(&leader.view, dirty, gained, now);
             leader.queue.enqueue_due(&leader.view, now, &mut leader.memory);

@@ -37,6 +37,7 @@ mod lifecycle_order;
 mod log;
 mod machine;
 mod monotonicity;
+mod moves;
 mod network;
 mod outages;
 mod quiescence;

@@ -12,6 +12,10 @@ use crate::invariants::{Invariants, Step};
 pub struct RolloutCoverage(BTreeSet<&'static str>);
 
 impl RolloutCoverage {
+    pub fn has_reached(&self, situation: &str) -> bool {
+        self.0.contains(situation)
+    }
+
     pub fn step(&mut self, step: &Step<'_>) {
         for (key, before) in step.before.jobs.iter() {
             let current = before.current();
@@ -26,6 +30,11 @@ impl RolloutCoverage {
             if after.lost.len() > before.lost.len() {
                 self.0.insert("lost node");
             }
+        }
+        if let Kind::ApplyPlan(plan) = &step.command.kind {
+            let reports = |phrase: &str| plan.waits.iter().any(|wait| wait.message.contains(phrase));
+            self.0.extend(reports("to pull the images").then_some("slow preparation"));
+            self.0.extend(reports("no other node can start the whole job").then_some("failed preparation"));
         }
         for (id, before) in step.before.allocs.iter() {
             let Some((replacement, after)) = before.replacement().zip(step.after.allocs.get(id)) else {

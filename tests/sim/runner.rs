@@ -57,7 +57,7 @@ fn invariants_hold_with_runs_and_clock_steps() {
 /// These seeds have found faults in a long run. They keep their meaning until the simulation draws other random numbers.
 #[test]
 fn invariants_hold_for_seeds_that_once_failed() {
-    for seed in [1_000_028, 1_002_068, 1_002_216, 1_003_383, 1_003_804, 1_005_076] {
+    for seed in [700_567, 1_000_028, 1_002_068, 1_002_216, 1_003_383, 1_003_804, 1_005_076] {
         assert_eq!(run(seed, Bug::None), None, "seed {seed}");
     }
 }
@@ -74,6 +74,16 @@ fn invariants_hold_with_roles() {
     if env_number("MJ_SIM_SEED").is_none() {
         let checked = check_seeds(crate::roles::SEEDS_WITH_ROLES.start, SEEDS / 4);
         assert!(checked.iter().any(|run| run.primary_last.checked > 0), "no primary was replaced");
+    }
+}
+
+#[test]
+fn invariants_hold_with_moves() {
+    if env_number("MJ_SIM_SEED").is_none() {
+        let checked = check_seeds(crate::moves::SEEDS_WITH_MOVES.start, SEEDS / 2);
+        for situation in ["slow preparation", "failed preparation"] {
+            assert!(checked.iter().any(|run| run.rollout_coverage.has_reached(situation)), "no {situation}");
+        }
     }
 }
 

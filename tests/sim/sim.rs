@@ -53,6 +53,7 @@ pub struct RngStreams {
     pub faults: Rng,
     pub clients: Rng,
     pub disks: Rng,
+    pub preparations: Rng,
 }
 
 pub struct Sim {
@@ -92,6 +93,7 @@ impl Sim {
             faults: Rng::new(seed, "faults"),
             clients: Rng::new(seed, "people"),
             disks: Rng::new(seed, "disks"),
+            preparations: Rng::new(seed, "preparations"),
         };
         let mut sim = Self {
             seed,
@@ -151,6 +153,9 @@ impl Sim {
             if self.seed >= FIRST_SEED_WITH_RUNS {
                 self.schedule_runs();
             }
+        }
+        if crate::moves::SEEDS_WITH_MOVES.contains(&self.seed) {
+            self.schedule_moves();
         }
         self.queue.at(100, Event::Elect);
         self.queue.at(5000, Event::Fault);
