@@ -106,7 +106,7 @@ impl Agents {
             let one_off = Some(v1::OneOffTask {
                 assignment: Some(assignment),
                 prepare_only: true,
-                follows_step: follows_step_after_move(&version.job, spec),
+                follows_step: follows_step_after_move(&version.job, group),
                 is_active: true,
                 ..Default::default()
             });

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use proto::ids::NodeId;
-use proto::model::{AllocState, Desired, ExitReason, Group, Job, StopReason, TaskStatus};
+use proto::model::{AllocState, Desired, ExitReason, Group, Job, Lifecycle, StopReason, TaskStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::state::volumes::has_run;
@@ -108,12 +108,18 @@ pub fn reruns_after_move(job: &Job, name: &str, group: &Group) -> bool {
     !group.kind.is_per_node() && (!group.kind.is_batch() || is_repeatable_step())
 }
 
-/// Returns whether a step may run on the job's next node before `group` starts there.
+/// Returns whether a step, or a hook of another group, runs on the job's next node before `group` starts there.
 #[must_use]
-pub fn follows_step_after_move(job: &Job, group: &Group) -> bool {
-    let is_step = |name: &str, other: &Group| other.kind.is_batch() && reruns_after_move(job, name, other);
-    let waits = group.depends_on.iter().any(|dependency| dependency.job.is_none());
-    job.colocate && waits && job.groups.iter().any(|(name, other)| is_step(name, other))
+pub fn follows_step_after_move(job: &Job, group: &str) -> bool {
+    let is_hook = |lifecycle| {
+        matches!(lifecycle, Lifecycle::Prestart { sidecar: false } | Lifecycle::Poststart { sidecar: false })
+    };
+    let runs_step = |name: &String| {
+        let Some(earlier) = job.groups.get(name) else { return false };
+        let has_hook = earlier.tasks.values().any(|task| is_hook(task.lifecycle));
+        reruns_after_move(job, name, earlier) && (earlier.kind.is_batch() || has_hook)
+    };
+    job.colocate && job.dependencies_of(group).iter().any(runs_step)
 }
 
 impl State {
@@ -128,5 +134,47 @@ impl State {
     pub fn is_moving(&self, record: &JobRecord) -> bool {
         record.node.is_some()
             && self.colocated_allocs(record).next().is_some_and(|it| record.has_moved_from(it))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::ids::JobKey;
+    use proto::model::{Condition, Dependency, JobType, Task};
+
+    use super::*;
+
+    fn group(kind: JobType, dependency: Option<(&str, Condition)>) -> Group {
+        let dependency =
+            dependency.map(|(name, condition)| Dependency { job: None, group: Some(name.into()), condition });
+        Group {
+            depends_on: Vec::from_iter(dependency),
+            ..Group::new(kind, [("main".into(), Task::new("main"))])
+        }
+    }
+
+    #[test]
+    fn only_the_steps_and_hooks_of_dependencies_precede_a_group() {
+        let groups = [
+            ("db", group(JobType::Service, None)),
+            ("web", group(JobType::Service, Some(("db", Condition::Healthy)))),
+            ("install", group(JobType::Batch, None)),
+            ("worker", group(JobType::Service, Some(("install", Condition::Completed)))),
+            ("monitor", group(JobType::Service, Some(("worker", Condition::Started)))),
+        ];
+        let groups = groups.map(|(name, group)| (name.to_owned(), group));
+        let mut job =
+            Job { colocate: true, ..Job::new(JobKey::new("default", "shop"), JobType::Service, groups) };
+        let followers = |job: &Job| -> Vec<String> {
+            job.groups.keys().filter(|name| follows_step_after_move(job, name)).cloned().collect()
+        };
+        assert_eq!(followers(&job), ["monitor", "worker"]);
+
+        let hook = Task { lifecycle: Lifecycle::Prestart { sidecar: false }, ..Task::new("install") };
+        job.groups.get_mut("db").expect("the group exists").tasks.insert("hook".into(), hook.into());
+        assert_eq!(followers(&job), ["monitor", "web", "worker"]);
+
+        job.colocate = false;
+        assert_eq!(followers(&job), [""; 0], "the step may run on another node");
     }
 }
