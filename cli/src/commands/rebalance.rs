@@ -108,6 +108,9 @@ async fn follow(
             });
             let MoveView { name, to, message, .. } = &now;
             match now.status {
+                MoveStatus::Planned if !message.is_empty() && *message != known.message => {
+                    progress.text(&format!("{name}: {message}"));
+                }
                 status if status == known.status => {}
                 MoveStatus::Planned => {}
                 MoveStatus::Moving => progress.text(&format!("{name}: starting on {to}")),

@@ -29,7 +29,7 @@ pub struct MoveView {
     /// Whether the move interrupts the service.
     pub downtime: bool,
     pub status: MoveStatus,
-    /// Why the move has failed.
+    /// Why the move has failed, or what a planned move waits for.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }

@@ -47,11 +47,14 @@ pub fn colocation(state: &State, record: &JobRecord) -> Option<String> {
         ));
     }
     let node = state.node_name(record.node.filter(|_| !record.stopped)?);
-    let is_pinned = record.current().job.groups.values().any(|group| group.placement.node.is_some());
-    Some(match () {
-        () if state.is_moving(record) => format!("the job moves to {node} when its allocations have stopped"),
-        () if is_pinned => format!("the job stays on {node} and does not fail over: `node` pins it there"),
-        () => format!("the job is colocated on {node} and fails over as a whole"),
+    let pin = record.current().job.groups.values().find_map(|group| group.placement.node.as_ref());
+    Some(match pin {
+        _ if state.is_moving(record) => format!("the job moves to {node} when its allocations have stopped"),
+        Some(pin) if *pin == node => {
+            format!("the job stays on {node} and does not fail over: `node` pins it there")
+        }
+        Some(pin) => format!("the job is on {node} and does not fail over: `node` pins it to {pin}"),
+        None => format!("the job is colocated on {node} and fails over as a whole"),
     })
 }
 

@@ -12,18 +12,27 @@ pub fn rebalance_status(state: &State, include: impl Fn(&JobRecord) -> bool) -> 
     let records = state.jobs.values().filter(|record| include(record));
     let moves = records.flat_map(|record| {
         record.rebalance.moves.iter().map(move |(id, it)| {
-            let has_begun = record.replacement_of(&it.group, it.index).is_some()
-                || !state.allocs.get(*id).is_some_and(|old| old.is_active());
+            let wait = record.group(&it.group).and_then(|group| group.wait.as_ref());
             let (status, message) = match &record.rebalance.failure {
                 _ if it.is_done => (MoveStatus::Done, String::new()),
                 Some(failure) => (MoveStatus::Failed, failure.clone()),
-                None if has_begun => (MoveStatus::Moving, String::new()),
-                None => (MoveStatus::Planned, String::new()),
+                None if has_begun(state, record, *id, it) => (MoveStatus::Moving, String::new()),
+                None => (MoveStatus::Planned, wait.map(|wait| wait.message.clone()).unwrap_or_default()),
             };
             MoveView { status, message, ..planned_move(state, record, *id, it) }
         })
     });
     RebalanceView { moves: moves.collect(), left: Vec::new(), revision: state.revision }
+}
+
+fn has_begun(state: &State, record: &JobRecord, old: AllocId, planned: &Move) -> bool {
+    // A colocated job keeps its node during the preparation, even if an allocation ends.
+    if record.current().job.colocate {
+        return record.node == Some(planned.to);
+    }
+
+    record.replacement_of(&planned.group, planned.index).is_some()
+        || !state.allocs.get(old).is_some_and(|old| old.is_active())
 }
 
 /// Describes a plan, after the moves that are already pending in the jobs that `include` accepts.

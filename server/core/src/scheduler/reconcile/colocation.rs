@@ -94,7 +94,9 @@ fn may_stay(slot: &SlotRequest, cause: MoveCause) -> bool {
                 && slot.replaces.is_none()
                 && (slot.avoid.is_some() || slot.fallback.is_some())
         }
-        MoveCause::Volumes | MoveCause::NodeLost | MoveCause::Drain | MoveCause::Rebalance => false,
+        // The job's node works, so nothing else has to wait for the preparation of the next one.
+        MoveCause::Rebalance => !slot.is_rebalanced(),
+        MoveCause::Volumes | MoveCause::NodeLost | MoveCause::Drain => false,
     }
 }
 

@@ -226,3 +226,18 @@ fn missed_progress_deadline_names_the_preparation() {
     let failure = record.versions.iter().find_map(|version| version.deployment.failure());
     assert!(failure.is_some_and(|it| it.message.ends_with(PREPARING)), "{failure:?}");
 }
+
+#[test]
+fn slot_is_refilled_on_the_old_node_during_the_preparation_of_a_rebalance() {
+    let mut leader = Leader::new(2);
+    let (allocs, to) = (leader.world.live("shop"), leader.world.node(1));
+    let moves = allocs.iter().map(|id| (*id, to)).collect();
+    leader.world.apply(Kind::Rebalance { moves, allow_downtime: true });
+    assert_eq!(leader.settle(), Some(1));
+
+    leader.world.apply(Kind::RestartAlloc { alloc: allocs[1] });
+    leader.settle();
+    leader.world.report(0, AllocStatus::new(allocs[1], u64::MAX, AllocState::Stopped, Vec::new()));
+    leader.settle();
+    assert_eq!(leader.position(), (0, 2));
+}
