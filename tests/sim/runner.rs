@@ -57,7 +57,9 @@ fn invariants_hold_with_runs_and_clock_steps() {
 /// These seeds have found faults in a long run. They keep their meaning until the simulation draws other random numbers.
 #[test]
 fn invariants_hold_for_seeds_that_once_failed() {
-    for seed in [700_567, 1_000_028, 1_002_068, 1_002_216, 1_003_383, 1_003_804, 1_005_076] {
+    for seed in
+        [700_567, 702_452, 704_141, 705_286, 1_000_028, 1_002_068, 1_002_216, 1_003_383, 1_003_804, 1_005_076]
+    {
         assert_eq!(run(seed, Bug::None), None, "seed {seed}");
     }
 }

@@ -225,8 +225,11 @@ impl State {
         // The slot's volumes have since been bound to another node.
         let has_moved =
             record.bound_node(&lost.group, lost.index).is_some_and(|bound_node| bound_node != lost.node);
+        // A job that moves back to this node starts only after it has stopped on the other one.
+        let is_moving_back = record.is_colocated(lost) && self.is_moving(record);
         done || has_moved
             || record.has_moved_from(lost)
+            || is_moving_back
             || newer.is_some_and(is_fenced)
             || self.fenced_successor(record, lost).is_some()
             || record.occupant_of(&lost.group, lost.index).is_some()
