@@ -49,9 +49,10 @@ impl HealthyMinimum {
     fn check_stop(&mut self, step: &Step<'_>, record: &JobRecord, old: &Alloc) -> Result<(), Violation> {
         let current = record.current();
         let Some(group) = current.job.groups.get(&*old.group) else { return Ok(()) };
-        // Batch groups, `restart --at-once` and a change of the group's type are documented exceptions.
+        // Batch groups, `restart --at-once`, a change of the group's type and the move of a colocated job are
+        // documented exceptions.
         let is_same_type = record.spec_of(old).is_some_and(|spec| spec.kind == group.kind);
-        if group.kind.is_batch() || current.at_once || !is_same_type {
+        if group.kind.is_batch() || current.at_once || !is_same_type || record.has_moved_from(old) {
             return Ok(());
         }
         let order = order_of(step.after, old);

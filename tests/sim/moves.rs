@@ -1,4 +1,4 @@
-//! Moves of colocated jobs: drains that cause them, and preparations that are slow or fail.
+//! Moves of colocated jobs: drains and changed pins that cause them, and preparations that are slow or fail.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,11 +18,12 @@ pub const SEEDS_WITH_MOVES: Range<u64> = 700_000..800_000;
 impl Sim {
     /// Submits a job that can move, drains about half of the machines, and cancels some of these drains.
     pub fn schedule_moves(&mut self) {
-        let job = Box::new(movable_job(&mut self.rng.preparations, self.machines.len()));
-        self.add_request(
-            3000,
-            Kind::PutJob { job, expected: None, message: String::new(), found: Vec::new() },
-        );
+        let job = movable_job(&mut self.rng.preparations, self.machines.len());
+        if self.seed.is_multiple_of(3) {
+            self.schedule_pins(job);
+        } else {
+            self.submit(3000, job);
+        }
 
         for machine in 0..self.machines.len() {
             let (rng, node) = (&mut self.rng.preparations, self.machines[machine].disk.node);
@@ -40,6 +41,22 @@ impl Sim {
                 self.add_request(at, Kind::DrainNode { node, step: DrainStep::Cancel });
             }
         }
+    }
+
+    /// Submits `job` several times, each time pinned to a random machine.
+    fn schedule_pins(&mut self, mut job: Job) {
+        let later = [(); 3].map(|()| self.rng.preparations.within(6000, FAULT_PERIOD));
+
+        for at in std::iter::once(3000).chain(later) {
+            let pin = format!("n{}", self.rng.preparations.below(self.machines.len() as u64));
+            job.groups.values_mut().for_each(|group| group.placement.node = Some(pin.clone()));
+            self.submit(at, job.clone());
+        }
+    }
+
+    fn submit(&mut self, at: u64, job: Job) {
+        let job = Box::new(job);
+        self.add_request(at, Kind::PutJob { job, expected: None, message: String::new(), found: Vec::new() });
     }
 
     /// Ends each pending preparation after a random number of ticks. Until the faults end, some are slow or fail.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::model::{DeploymentStatus, Order};
-use server_core::state::{Kind, RolloutReason, Stage};
+use server_core::state::{Kind, MoveCause, RolloutReason, RolloutStep, Stage};
 
 use crate::invariants::{Invariants, Step};
 
@@ -35,6 +35,11 @@ impl RolloutCoverage {
             let reports = |phrase: &str| plan.waits.iter().any(|wait| wait.message.contains(phrase));
             self.0.extend(reports("to pull the images").then_some("slow preparation"));
             self.0.extend(reports("no other node can start the whole job").then_some("failed preparation"));
+
+            let mut steps = plan.steps.iter().map(|it| &it.step);
+            let moves_with_new_version =
+                steps.any(|it| matches!(it, RolloutStep::Move(_, MoveCause::NewVersion)));
+            self.0.extend(moves_with_new_version.then_some("move with a new version"));
         }
         for (id, before) in step.before.allocs.iter() {
             let Some((replacement, after)) = before.replacement().zip(step.after.allocs.get(id)) else {

@@ -83,7 +83,7 @@ fn invariants_hold_with_roles() {
 fn invariants_hold_with_moves() {
     if env_number("MJ_SIM_SEED").is_none() {
         let checked = check_seeds(crate::moves::SEEDS_WITH_MOVES.start, SEEDS / 2);
-        for situation in ["slow preparation", "failed preparation"] {
+        for situation in ["slow preparation", "failed preparation", "move with a new version"] {
             assert!(checked.iter().any(|run| run.rollout_coverage.has_reached(situation)), "no {situation}");
         }
     }

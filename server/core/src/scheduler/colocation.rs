@@ -159,8 +159,11 @@ pub(super) fn whole_job(
     for (name, spec) in current.job.groups.iter().filter(|(_, spec)| !spec.kind.is_per_node()) {
         let reruns = is_afresh && reruns_after_move(&current.job, name, spec);
         let count = if reruns { record.count(name) } else { unfinished(record, name, spec) };
-        let version = if is_afresh { Some(current) } else { record.slot_version(name, 0) };
-        demand.push((name, version.unwrap_or(current), count));
+        if is_afresh {
+            demand.push((name, current, count));
+        } else {
+            demand.extend(refills(record, name, count));
+        }
     }
     let mut whole = merge(state, record, group, &demand, cache)?;
     if cause == MoveCause::StartFailure {
@@ -170,6 +173,31 @@ pub(super) fn whole_job(
         whole.impaired.extend(failed.chain(record.node));
     }
     Some(whole)
+}
+
+/// Counts the first `count` slots of a group by the version that they receive when they are empty.
+fn refills<'r>(record: &'r JobRecord, name: &'r String, count: u32) -> Demand<'r> {
+    let mut by_version = BTreeMap::new();
+    for index in 0..count {
+        let version = record.slot_version(name, index).unwrap_or(record.current());
+        by_version.entry(version.version).or_insert((name, version, 0)).2 += 1;
+    }
+    by_version.into_values().collect()
+}
+
+/// Returns whether a node other than the job's own could take the job now, if it moved for `cause`.
+pub(super) fn fits_another_node(
+    state: &State,
+    record: &JobRecord,
+    cause: MoveCause,
+    cache: &mut FeasibilityCache,
+) -> bool {
+    let Some(group) = record.current().job.groups.keys().next() else { return false };
+    let Some(whole) = whole_job(state, record, (group, cause), cache) else { return false };
+
+    let capacity = ProposedCapacity::new(state);
+    let mut others = capacity.table.all().filter(|(_, row)| row.schedulable && Some(row.node) != record.node);
+    others.any(|(index, _)| whole.fits(index, &capacity))
 }
 
 /// Holds the capacity for the job's empty slots on `node`, so that no other job takes it while they wait for a
@@ -228,7 +256,12 @@ fn merge(
         let (spec, rules) = (request.spec(), &mut all.placement);
         resources = (0..*count).fold(resources, |sum, _| sum.plus(spec.resources()));
         ports.extend_from_slice(&request.static_ports);
-        rules.node = rules.node.take().or_else(|| spec.placement.node.clone());
+        if let Some(pin) = &spec.placement.node {
+            // Slots of two versions can name different nodes, and both must be satisfied.
+            if rules.node.get_or_insert_with(|| pin.clone()) != pin {
+                append_new(&mut rules.constraints, &[format!("node.name == {pin:?}")]);
+            }
+        }
         append_new(&mut rules.constraints, &spec.placement.constraints);
         append_new(&mut rules.affinities, &spec.placement.affinities);
         let volumes = spec.volumes.values().map(|it| (format!("{:?}", it.source), it.clone()));

@@ -124,7 +124,10 @@ fn can_wait(state: &State, record: &JobRecord, diffs: &[GroupDiff]) -> bool {
         return false;
     }
 
-    let is_voluntary = matches!(cause, MoveCause::Drain | MoveCause::Rebalance | MoveCause::Constraints);
+    let is_voluntary = matches!(
+        cause,
+        MoveCause::Drain | MoveCause::Rebalance | MoveCause::Constraints | MoveCause::NewVersion
+    );
     let is_running = state.colocated_allocs(record).any(|it| it.desired == Desired::Run && it.has_started());
     is_voluntary && is_running && record.starts_afresh(cause)
 }

@@ -38,8 +38,11 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
     let (job, cache) = (&record.current().job, &mut FeasibilityCache::default());
     let is_colocated = job.colocate && job.groups.get(group).is_some_and(|it| !it.kind.is_per_node());
     let staying = state.colocated_allocs(record).next().filter(|it| !state.nodes.is_draining(it.node));
+    // The user can change only the new version, and the job moves with it unless the deployment waits for a user.
+    let cause =
+        if record.current().deployment.needs_user() { MoveCause::Start } else { MoveCause::NewVersion };
     let request = match staying {
-        None if is_colocated => whole_job(state, record, (group, MoveCause::Start), cache),
+        None if is_colocated => whole_job(state, record, (group, cause), cache),
         _ => Request::new(state, record, group, cache),
     };
     let Some(request) = request else { return String::new() };
@@ -54,12 +57,7 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
     let Some(stuck) = allocs.find(|alloc| state.nodes.is_draining(alloc.node)) else { return advice };
     let name = state.node_name(stuck.node);
     let force = format!("to stop it until {name} is uncordoned, run `minijob node drain {name} --force`");
-    match (advice.is_empty(), is_colocated) {
-        (true, _) => force,
-        (false, false) => format!("{advice}; {force}"),
-        // A colocated job moves with its stable version.
-        (false, true) => format!("{advice} (cancel the drain before you change the job); {force}"),
-    }
+    if advice.is_empty() { force } else { format!("{advice}; {force}") }
 }
 
 /// Returns the command that makes a cordoned node eligible. `uncordon` is refused during a drain.

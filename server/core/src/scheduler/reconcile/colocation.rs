@@ -5,12 +5,65 @@ use std::collections::BTreeSet;
 use proto::ids::NodeId;
 use proto::model::{Desired, Group};
 
+use super::outcome::Progress;
 use super::{GroupDiff, SlotRequest};
+use crate::scheduler::colocation::fits_another_node;
 use crate::scheduler::filter::Request;
 use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::filter::constraints::ConstraintViolation;
 use crate::scheduler::score::penalties;
 use crate::state::{Alloc, JobRecord, MoveCause, RolloutReason, State, reruns_after_move};
+
+/// Lets the job leave an unavailable node with the version that is being deployed, if only that version fits on
+/// another node. A user who retires a host changes the job for that purpose, so the deployment must not wait for the
+/// host. Runs before the deployment's next step is decided.
+pub(super) fn prefer_new_version(
+    state: &State,
+    record: &JobRecord,
+    diffs: &mut [GroupDiff],
+    cache: &mut FeasibilityCache,
+) {
+    let deployment = &record.current().deployment;
+    let is_deploying = deployment.keeps_fallback() && !deployment.needs_user();
+    if !is_deploying || !must_leave(state, record, diffs) {
+        return;
+    }
+
+    let mut fits = |cause| fits_another_node(state, record, cause, cache);
+    if fits(MoveCause::Drain) || !fits(MoveCause::NewVersion) {
+        return;
+    }
+
+    for diff in diffs {
+        diff.moves_with_new_version = true;
+        if matches!(diff.progress, Progress::Blocked(_)) {
+            diff.progress = Progress::Busy;
+        }
+    }
+}
+
+/// Returns whether the job cannot run on its node any longer, and nothing but the lack of another node keeps it there.
+fn must_leave(state: &State, record: &JobRecord, diffs: &[GroupDiff]) -> bool {
+    let Some(node) = record.node.filter(|_| !record.stopped) else { return false };
+
+    let is_idle = state.colocated_allocs(record).next().is_none();
+    let is_schedulable = state.nodes.get(&node).is_some_and(|it| it.is_schedulable());
+    let is_unavailable =
+        !state.nodes.is_up(node) || state.nodes.is_draining(node) || (is_idle && !is_schedulable);
+
+    is_unavailable
+        && record.data_nodes().is_empty()
+        && !runs_batch(state, record)
+        && diffs.iter().all(|diff| diff.loss_wait.is_empty())
+}
+
+/// Returns whether a move would interrupt a batch allocation, such as a migration.
+fn runs_batch(state: &State, record: &JobRecord) -> bool {
+    state.colocated_allocs(record).any(|alloc| {
+        let is_idle = alloc.cannot_start() && !alloc.has_started();
+        alloc.is_active() && !is_idle && record.spec_of(alloc).is_some_and(|it| it.kind.is_batch())
+    })
+}
 
 /// Restricts the placements in `diffs` to the job's node. If the job needs a node, sets `needs_node` in one diff
 /// and defers the placements that must wait for it.
@@ -30,12 +83,7 @@ pub(super) fn restrict(
         |diff: &&mut GroupDiff| groups.get(&diff.group).is_some_and(|it| !it.kind.is_per_node());
     let mut diffs: Vec<&mut GroupDiff> = diffs.iter_mut().filter(is_colocated).collect();
     let data = record.data_nodes();
-    // A move would interrupt a batch allocation, such as a migration.
-    let is_batch = |alloc: &Alloc| {
-        let is_idle = alloc.cannot_start() && !alloc.has_started();
-        alloc.is_active() && !is_idle && record.spec_of(alloc).is_some_and(|it| it.kind.is_batch())
-    };
-    let may_move = !state.colocated_allocs(record).any(is_batch);
+    let may_move = !runs_batch(state, record);
     let is_moving = state.is_moving(record);
     for diff in &mut diffs {
         let leaves = |slot: &SlotRequest| slot.is_rebalanced() || slot.is_drained();
@@ -52,6 +100,7 @@ pub(super) fn restrict(
         None => idle,
         Some(node) if data.iter().any(|bound| *bound != node) => Some((first, MoveCause::Volumes)),
         Some(_) if !data.is_empty() => idle,
+        Some(_) if diffs[first].moves_with_new_version => Some((first, MoveCause::NewVersion)),
         Some(node) if !state.nodes.is_up(node) => Some((first, MoveCause::NodeLost)),
         Some(node) if state.nodes.is_draining(node) => Some((first, MoveCause::Drain)),
         Some(_) if diffs.iter().flat_map(|diff| &diff.place).any(SlotRequest::is_rebalanced) => {
@@ -96,7 +145,7 @@ fn may_stay(slot: &SlotRequest, cause: MoveCause) -> bool {
         }
         // The job's node works, so nothing else has to wait for the preparation of the next one.
         MoveCause::Rebalance => !slot.is_rebalanced(),
-        MoveCause::Volumes | MoveCause::NodeLost | MoveCause::Drain => false,
+        MoveCause::Volumes | MoveCause::NodeLost | MoveCause::Drain | MoveCause::NewVersion => false,
     }
 }
 

@@ -61,6 +61,8 @@ pub(super) struct GroupDiff {
     pub(super) failure_wait: String,
     /// The colocated job needs a node. This is set in at most one of its diffs.
     pub(super) needs_node: Option<MoveCause>,
+    /// The colocated job must leave its node, and only the version that is being deployed fits on another one.
+    moves_with_new_version: bool,
     /// The placements that wait for that node.
     pub(super) deferred: Vec<SlotRequest>,
     /// The message about placements that got no node or wait for volumes, or empty. Those slots count toward `blocked`.
@@ -185,6 +187,7 @@ pub(super) fn reconcile(
     };
     let mut diffs: Vec<GroupDiff> = groups.into_iter().map(&mut diff_group).collect();
     crash_loop::watch(state, record, &mut diffs, now);
+    colocation::prefer_new_version(state, record, &mut diffs, cache);
     outcome::decide(state, record, &mut diffs, now);
     rebalance::watch(state, record, &mut diffs, now);
     successors::wait_for_removed((state, fences), record, &live, &mut diffs, now);

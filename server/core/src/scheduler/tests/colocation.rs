@@ -1,6 +1,7 @@
 //! A colocated job runs on one node and moves as a whole.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use proto::model::{Condition, Dependency, Group, OnExhausted, OnLoss, Volume, VolumeSource};
 
@@ -8,7 +9,7 @@ use super::*;
 use crate::controllers::{Controller, GcController};
 use crate::format::colocation;
 use crate::scheduler::simulate_loss;
-use crate::state::{Outcome, RolloutStep, Settings, read_snapshot, write_snapshot};
+use crate::state::{MoveCause, Outcome, RolloutStep, Settings, read_snapshot, write_snapshot};
 
 /// Returns a job in which `web` waits for the step `migrate`, which waits for `db`. It requests 2.4 of a node's
 /// 4 cores.
@@ -412,4 +413,126 @@ fn rebalance_restarts_the_job_in_order_on_the_planned_node() {
     assert_eq!(run(&mut world), "db@n2 migrate@n2 web@n2 web@n2");
     let rebalance = &world.state.jobs.get(&key()).expect("the job exists").rebalance;
     assert_eq!(rebalance.moves.values().filter(|it| it.is_done).count(), 3, "{rebalance:?}");
+}
+
+/// The ways in which a user releases a job from `n0`. The argument is the number of the node that it may use.
+const RULES: [fn(&mut Job, u64); 4] = [
+    |job, node| job.groups.values_mut().for_each(|group| group.placement.node = Some(format!("n{node}"))),
+    |job, node| group(job, "db").placement.node = Some(format!("n{node}")),
+    |job, node| group(job, "web").placement.node = Some(format!("n{node}")),
+    |job, node| group(job, "web").placement.constraints = vec![format!("node.name == \"n{node}\"")],
+];
+
+/// The ways in which `n0` becomes unavailable.
+const DEPARTURES: [fn(&mut World); 4] = [
+    |world| drop(world.drain(0, None)),
+    |world| drop(world.drain(0, Some(Duration::from_secs(1)))),
+    |world| world.lose(world.node(0)),
+    |world| {
+        world.lose(world.node(0));
+        world.apply(Kind::PurgeNode { node: world.node(0) });
+    },
+];
+
+fn is_deployed(world: &World) -> bool {
+    world.state.jobs.get(&key()).is_some_and(|record| record.current().deployment.is_successful())
+}
+
+#[test]
+fn job_leaves_an_unavailable_node_with_the_version_that_allows_another_one() {
+    let mut failures = Vec::new();
+    for (rule, restrict) in RULES.into_iter().enumerate() {
+        let on_node = |node| {
+            let mut job = shop("shop");
+            restrict(&mut job, node);
+            job
+        };
+
+        for (departure, leave) in DEPARTURES.into_iter().enumerate() {
+            // The job can be running, partly stopped or down when the new version arrives.
+            for rounds in [None, Some(0), Some(1), Some(5)] {
+                let mut world = running(2, on_node(0));
+                if let Some(rounds) = rounds {
+                    leave(&mut world);
+                    (0..rounds).for_each(|_| world.settle_healthy());
+                    world.put(on_node(1));
+                } else {
+                    world.put(on_node(1));
+                    leave(&mut world);
+                }
+
+                let placed = run(&mut world) + &run(&mut world);
+                if placed != ON_N1 || !is_deployed(&world) {
+                    failures.push(format!("rule {rule}, departure {departure}, {rounds:?}: {placed}"));
+                }
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn slots_of_two_versions_do_not_split_the_job_between_their_nodes() {
+    let on_node = |node| {
+        let mut job = shop("shop");
+        RULES[0](&mut job, node);
+        job
+    };
+
+    // The slot of an allocation that is not healthy receives the new version, and the others keep the old one.
+    for failed in 0..3 {
+        let mut world = running(2, on_node(0));
+        world.drain(0, None);
+        let id = world.live("shop")[failed];
+        report_exit(&mut world, id, ExitReason::Exit(1));
+        world.put(on_node(1));
+
+        assert_eq!(run(&mut world) + &run(&mut world), ON_N1, "allocation {failed}");
+        assert!(is_deployed(&world), "allocation {failed}");
+    }
+}
+
+#[test]
+fn smaller_version_unblocks_a_drain() {
+    let mut world = running(1, shop("shop"));
+    world.register(1, Vec::new());
+    let mut neighbor = with_resources(job("neighbor", 1), 2000, 1);
+    group(&mut neighbor, "neighbor").placement.node = Some("n1".into());
+    world.put(neighbor);
+    world.drain(0, None);
+    assert_eq!(run(&mut world), "neighbor@n1");
+
+    world.put(with_resources(shop("shop"), 400, 1 << 20));
+    assert_eq!(run(&mut world), ON_N1);
+}
+
+#[test]
+fn job_leaves_with_its_stable_version_if_that_fits() {
+    let mut world = running(2, shop("shop"));
+    world.put(with_resources(shop("shop"), 400, 1 << 20));
+    world.drain(0, None);
+
+    let steps = decide(&world.state).plan.steps;
+    assert!(
+        steps.iter().any(|it| it.step == RolloutStep::Move(world.node(1), MoveCause::Drain)),
+        "{steps:?}"
+    );
+}
+
+#[test]
+fn new_version_waits_for_its_step_when_the_job_moves_during_the_deployment() {
+    let mut world = running(2, shop("shop"));
+
+    // The slot of an allocation that is not healthy receives the new version.
+    let web = *world.live("shop").last().expect("the job runs");
+    world.report_on(world.node(0), AllocStatus::new(web, u64::MAX, AllocState::Starting, Vec::new()));
+    world.put(with_resources(shop("shop"), 400, 1 << 20));
+    let updated = world.state.jobs.get(&key()).expect("the job exists").current().version;
+    world.lose(world.node(0));
+    run(&mut world);
+
+    let allocs = world.state.allocs.iter().map(|(_, alloc)| alloc);
+    let groups: Vec<&str> = allocs.filter(|it| it.spec_version == updated).map(|it| &*it.group).collect();
+    assert_eq!(groups, ["db", "migrate", "web", "web"]);
+    assert!(is_deployed(&world));
 }

@@ -18,8 +18,12 @@ struct Leader {
 
 impl Leader {
     fn new(nodes: u64) -> Self {
+        Self::with_job(nodes, shop())
+    }
+
+    fn with_job(nodes: u64, job: Job) -> Self {
         let mut world = World::new(nodes);
-        world.put(shop());
+        world.put(job);
         (0..3).for_each(|_| world.settle_healthy());
         assert_eq!(world.allocs_on(0).len(), 2);
 
@@ -93,6 +97,26 @@ fn new_constraints_stop_the_job_only_after_the_preparation() {
     next.groups.values_mut().for_each(|group| group.placement.node = Some("n1".into()));
     leader.world.put(next);
     assert_eq!((leader.settle(), leader.position()), (Some(1), (0, 2)));
+
+    leader.finish(Ok(()));
+    assert_eq!((leader.settle(), leader.position()), (None, (1, 0)));
+}
+
+#[test]
+fn changed_pin_during_a_drain_is_prepared_without_pausing_the_deployment() {
+    let pinned = |node: &str| {
+        let mut job = shop();
+        job.groups.values_mut().for_each(|group| group.placement.node = Some(node.into()));
+        job
+    };
+    let mut leader = Leader::with_job(2, pinned("n0"));
+    leader.world.drain(0, None);
+    assert_eq!((leader.settle(), leader.position()), (None, (0, 2)));
+
+    leader.world.put(pinned("n1"));
+    assert_eq!((leader.settle(), leader.position()), (Some(1), (0, 2)));
+    let record = leader.world.state.jobs.get(&shop().key).expect("the job exists");
+    assert!(!record.current().deployment.is_blocked());
 
     leader.finish(Ok(()));
     assert_eq!((leader.settle(), leader.position()), (None, (1, 0)));

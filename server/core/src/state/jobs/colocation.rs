@@ -28,6 +28,8 @@ pub enum MoveCause {
     /// The node cannot start the tasks of a group.
     StartFailure,
     Rebalance,
+    /// The node is unavailable, and only the version that is being deployed fits on another one.
+    NewVersion,
 }
 
 impl JobRecord {
@@ -78,11 +80,18 @@ impl JobRecord {
         self.volumes.iter().map(|(.., node)| node).chain(self.node)
     }
 
-    /// Returns whether a move is like a first start. During a deployment it only refills the slots, because
-    /// dependencies and steps refer to the new version, while the slots may receive the old one.
+    /// Returns whether a move is like a first start. While a slot would receive an older version, a move only refills
+    /// the slots, because dependencies and steps refer to the new version.
     #[must_use]
     pub fn starts_afresh(&self, cause: MoveCause) -> bool {
-        cause == MoveCause::Constraints || !self.current().deployment.keeps_fallback()
+        let current = self.current();
+        let is_updated = |group: &String| {
+            let mut versions = (0..self.count(group)).map(|index| self.slot_version(group, index));
+            versions.all(|version| version.is_some_and(|it| it.version == current.version))
+        };
+
+        matches!(cause, MoveCause::Constraints | MoveCause::NewVersion)
+            || current.deployment.groups.keys().all(is_updated)
     }
 }
 

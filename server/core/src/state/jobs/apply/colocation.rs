@@ -30,6 +30,9 @@ impl State {
             MoveCause::NodeLost => (StopReason::NodeLost, "is down"),
             MoveCause::Drain => (StopReason::Drained, "is draining"),
             MoveCause::Constraints => (StopReason::Replaced, "does not meet its constraints"),
+            MoveCause::NewVersion => {
+                (StopReason::Replaced, "is unavailable, and only the new version fits elsewhere")
+            }
             MoveCause::Volumes => (StopReason::NodeUnsuitable, "does not hold its volumes"),
             MoveCause::Start | MoveCause::StartFailure => (StopReason::NodeUnsuitable, "cannot start it"),
         };
@@ -110,13 +113,18 @@ fn prepare_slots(record: &mut JobRecord, allocs: &[Alloc], cause: MoveCause) {
         {
             (progress.refill, progress.slots) = (None, Default::default());
         }
+
+        // A restarted slot does not wait for its dependencies. The first start of a new version must wait for its steps.
+        let occupants = allocs.iter().filter(|it| *it.group == **name && it.is_occupant());
+        let restarted: Vec<&Alloc> = occupants.filter(|it| record.matches_slot(it)).collect();
+
         let group = record.groups.entry(name.clone()).or_default();
         if is_afresh {
             group.reset();
         } else {
-            // A restarted slot does not wait for its dependencies.
-            let occupants = allocs.iter().filter(|it| *it.group == **name && it.is_occupant());
-            group.restarts.extend(occupants.map(|it| (it.index, Restarting { last: it.id, node: it.node })));
+            group
+                .restarts
+                .extend(restarted.iter().map(|it| (it.index, Restarting { last: it.id, node: it.node })));
         }
     }
 }
