@@ -13,6 +13,7 @@ use super::decision::PlacementInfo;
 use super::explain::volumes::explain_unplaced_slots;
 use super::filter::Request;
 use super::filter::cache::FeasibilityCache;
+use super::filter::constraints::ConstraintViolation;
 use super::preparation::PlannedMove;
 use super::reconcile::{GroupDiff, SlotRequest};
 use super::score::Candidates;
@@ -198,6 +199,36 @@ pub(super) fn fits_another_node(
     let capacity = ProposedCapacity::new(state);
     let mut others = capacity.table.all().filter(|(_, row)| row.schedulable && Some(row.node) != record.node);
     others.any(|(index, _)| whole.fits(index, &capacity))
+}
+
+/// Why a node does not meet the placement rules of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mismatch {
+    Excluded,
+    /// Docker is unreachable while it restarts, which says nothing about the version.
+    NoDocker,
+}
+
+pub(super) fn mismatch(state: &State, request: &Request, node: NodeId) -> Option<Mismatch> {
+    let is_docker = |at| request.spec().all_constraints().nth(at) == Some(Group::DOCKER_CONSTRAINT);
+
+    match request.constraints.violation(state, state.nodes.class_of(node)?, node)? {
+        ConstraintViolation::SameValue => None,
+        ConstraintViolation::Constraint(at) if is_docker(at) => Some(Mismatch::NoDocker),
+        _ => Some(Mismatch::Excluded),
+    }
+}
+
+/// Returns whether the placement rules of `group` in the current version exclude `node`.
+pub(super) fn excludes(
+    state: &State,
+    record: &JobRecord,
+    group: &str,
+    node: NodeId,
+    cache: &mut FeasibilityCache,
+) -> bool {
+    let request = Request::new(state, record, group, cache);
+    request.is_some_and(|request| mismatch(state, &request, node) == Some(Mismatch::Excluded))
 }
 
 /// Holds the capacity for the job's empty slots on `node`, so that no other job takes it while they wait for a

@@ -13,12 +13,14 @@ use proto::time::{Timestamp, millis};
 use proto::view::{RolloutPlan, Waiting};
 
 use super::SchedulerState;
+use super::colocation::excludes;
 use super::explain::advice::advice;
+use super::filter::cache::FeasibilityCache;
 use super::{Decision, PlacementInfo, desired_slots, has_unmet_dependency, schedule_scored, with_progress};
 use crate::state::volumes::Slot;
 use crate::state::{
-    Alloc, DeploymentAction, Kind, MIN_HEALTHY_TIME, Outcome, Plan, PlanItem, Rejection, RolloutReason,
-    RolloutStep, State, Wait,
+    Alloc, DeploymentAction, JobRecord, Kind, MIN_HEALTHY_TIME, Outcome, Plan, PlanItem, Rejection,
+    RolloutReason, RolloutStep, State, Wait,
 };
 
 /// The maximum number of scheduler runs in a simulation without a rollout. Normally one stops old allocations,
@@ -161,10 +163,23 @@ pub fn check_canaries(state: &State, job: &Job, now: Timestamp) -> Result<(), Re
 /// Fails if a simulated deployment was never promoted because no node could take a canary.
 fn reject_unplaced_canaries(state: &State, key: &JobKey) -> Result<(), Rejection> {
     let Some(record) = state.jobs.get(key) else { return Ok(()) };
+    let is_short = |name: &str| state.updated_counts(record, name, state.now).1 < record.canaries(name);
+
+    // Such a canary would also wait forever behind a dependency, while the job's drain runs into its deadline.
+    if let Some(name) = record.current().job.groups.keys().find(|name| is_short(name))
+        && let Some(node) = node_to_leave(state, record)
+    {
+        let node = state.node_name(node);
+        let message = format!(
+            "group `{name}` cannot have a canary, because the job must move off node {node} as a whole"
+        );
+        let hint = "deploy this version without `update.canary`, and add it afterward";
+        return Err(Rejection::refused(message).hint(hint));
+    }
+
     for (name, group) in &record.groups {
-        let is_short = state.updated_counts(record, name, state.now).1 < record.canaries(name);
         if let Some(wait) = &group.wait
-            && is_short
+            && is_short(name)
             && !has_unmet_dependency(state, record, name)
         {
             let name = proto::names::group_name(&key.name, name);
@@ -174,6 +189,18 @@ fn reject_unplaced_canaries(state: &State, key: &JobKey) -> Result<(), Rejection
         }
     }
     Ok(())
+}
+
+/// Returns the node of a colocated job without data, if the current version cannot run there.
+fn node_to_leave(state: &State, record: &JobRecord) -> Option<NodeId> {
+    let node = record.node.filter(|_| record.data_nodes().is_empty())?;
+    let is_unavailable = !state.nodes.is_up(node) || state.nodes.is_draining(node);
+
+    let cache = &mut FeasibilityCache::default();
+    let mut groups = record.current().job.groups.iter().filter(|(_, spec)| !spec.kind.is_per_node());
+    let is_excluded = groups.any(|(name, _)| excludes(state, record, name, node, cache));
+
+    (is_unavailable || is_excluded).then_some(node)
 }
 
 impl DryRun {

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use proto::ids::NodeId;
-use proto::model::{Desired, Group};
+use proto::model::Desired;
 
 use super::outcome::Progress;
 use super::{GroupDiff, SlotRequest};
-use crate::scheduler::colocation::fits_another_node;
+use crate::scheduler::colocation::{Mismatch, fits_another_node, mismatch};
 use crate::scheduler::filter::Request;
 use crate::scheduler::filter::cache::FeasibilityCache;
-use crate::scheduler::filter::constraints::ConstraintViolation;
 use crate::scheduler::score::penalties;
 use crate::state::{Alloc, JobRecord, MoveCause, RolloutReason, State, reruns_after_move};
 
@@ -162,11 +161,9 @@ fn unsuitable(
     let (request, deployment) =
         (Request::new(state, record, &diff.group, cache)?, &record.current().deployment);
     let is_down = state.active_allocs(record, &diff.group).next().is_none();
-    let violation = request.constraints.violation(state, state.nodes.class_of(node)?, node);
-    // Docker is unreachable while it restarts, which says nothing about the version.
-    let lacks_docker = matches!(violation, Some(ConstraintViolation::Constraint(at))
-        if request.spec().all_constraints().nth(at) == Some(Group::DOCKER_CONSTRAINT));
-    let is_excluded = violation.is_some_and(|it| it != ConstraintViolation::SameValue) && !lacks_docker;
+    let mismatch = mismatch(state, &request, node);
+    let (is_excluded, lacks_docker) =
+        (mismatch == Some(Mismatch::Excluded), mismatch == Some(Mismatch::NoDocker));
     let is_deployed = |slot: &SlotRequest| {
         slot.fallback.is_none()
             && slot.replaces.map_or(is_down, |it| it.replacement.cause == RolloutReason::Deployment)

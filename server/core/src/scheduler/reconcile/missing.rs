@@ -12,6 +12,7 @@ use proto::ids::NodeId;
 use super::group::GroupView;
 use super::{GroupDiff, SlotRequest};
 use crate::scheduler::capacity::ProposedCapacity;
+use crate::scheduler::colocation::excludes;
 use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::filter::{FilterReason, Request};
 use crate::state::{Alloc, Blocker, JobRecord, RolloutReason, Stage, State, VersionRecord};
@@ -69,7 +70,7 @@ impl GroupView<'_> {
             self.replacements.iter().any(|new| new.replacement().is_some_and(|it| it.stage == Stage::Beside));
         let mut known = BTreeMap::new();
         let mut fit = |version: &Arc<VersionRecord>, slot: &SlotRequest| {
-            let only = self.only_node(version, slot);
+            let only = self.only_node(cache, version, slot);
             let key = (version.version, only);
             *known.entry(key).or_insert_with(|| self.fit(cache, version, only, None))
         };
@@ -94,7 +95,7 @@ impl GroupView<'_> {
     /// Returns whether a replacement can be placed, either beside its occupant or in its place.
     pub(super) fn replacement_fit(&self, cache: &mut FeasibilityCache, slot: &SlotRequest) -> Fit {
         let version = slot.fallback.and_then(|it| self.record.version(it)).unwrap_or(self.record.current());
-        let only = self.only_node(version, slot);
+        let only = self.only_node(cache, version, slot);
         let beside = self.fit(cache, version, only, None);
         let old = slot.may_replace_in_place().and_then(|it| self.state.allocs.get(it.old));
         match old.filter(|_| beside != Fit::Now) {
@@ -131,12 +132,21 @@ impl GroupView<'_> {
     }
 
     /// Returns the only node on which a slot can run `version`, if there is such a node.
-    fn only_node(&self, version: &VersionRecord, slot: &SlotRequest) -> Option<NodeId> {
+    fn only_node(
+        &self,
+        cache: &mut FeasibilityCache,
+        version: &VersionRecord,
+        slot: &SlotRequest,
+    ) -> Option<NodeId> {
         let spec = version.job.groups.get(self.name)?;
-        // A colocated job without data leaves a node that is down or draining.
+        let is_deployed =
+            version.version == self.record.current().version && !self.deployment.is_successful();
+
+        // A colocated job without data leaves a node that is down, draining or excluded by the new version.
         let stays = |id: &NodeId| {
             let is_usable = self.state.nodes.get(id).is_some_and(|it| it.is_up() && !it.is_draining());
-            is_usable || self.record.colocated_data().next().is_some()
+            let is_excluded = is_deployed && excludes(self.state, self.record, self.name, *id, cache);
+            (is_usable && !is_excluded) || self.record.colocated_data().next().is_some()
         };
         let bound = self.record.volumes.node_for(spec, self.name, slot.index);
         slot.only.or(bound).or(self.record.node.filter(stays))

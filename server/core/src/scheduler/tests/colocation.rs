@@ -8,8 +8,10 @@ use proto::model::{Condition, Dependency, Group, OnExhausted, OnLoss, Volume, Vo
 use super::*;
 use crate::controllers::{Controller, GcController};
 use crate::format::colocation;
-use crate::scheduler::simulate_loss;
-use crate::state::{MoveCause, Outcome, RolloutStep, Settings, read_snapshot, write_snapshot};
+use crate::scheduler::{check_canaries, simulate_loss};
+use crate::state::{
+    DeploymentAction, MoveCause, Outcome, RolloutStep, Settings, read_snapshot, write_snapshot,
+};
 
 /// Returns a job in which `web` waits for the step `migrate`, which waits for `db`. It requests 2.4 of a node's
 /// 4 cores.
@@ -473,19 +475,13 @@ fn job_leaves_an_unavailable_node_with_the_version_that_allows_another_one() {
 
 #[test]
 fn slots_of_two_versions_do_not_split_the_job_between_their_nodes() {
-    let on_node = |node| {
-        let mut job = shop("shop");
-        RULES[0](&mut job, node);
-        job
-    };
-
     // The slot of an allocation that is not healthy receives the new version, and the others keep the old one.
     for failed in 0..3 {
-        let mut world = running(2, on_node(0));
+        let mut world = running(2, pinned(0));
         world.drain(0, None);
         let id = world.live("shop")[failed];
         report_exit(&mut world, id, ExitReason::Exit(1));
-        world.put(on_node(1));
+        world.put(pinned(1));
 
         assert_eq!(run(&mut world) + &run(&mut world), ON_N1, "allocation {failed}");
         assert!(is_deployed(&world), "allocation {failed}");
@@ -535,4 +531,55 @@ fn new_version_waits_for_its_step_when_the_job_moves_during_the_deployment() {
     let groups: Vec<&str> = allocs.filter(|it| it.spec_version == updated).map(|it| &*it.group).collect();
     assert_eq!(groups, ["db", "migrate", "web", "web"]);
     assert!(is_deployed(&world));
+}
+
+/// Returns a version of the job whose groups are pinned to one node.
+fn pinned(node: u64) -> Job {
+    let mut job = shop("shop");
+    RULES[0](&mut job, node);
+    job
+}
+
+#[test]
+fn canary_is_refused_if_its_version_moves_the_job() {
+    let check = |world: &World, job: Job, name: &str| {
+        let mut job = with_resources(job, 400, 1 << 20);
+        group(&mut job, name).update.canary = 1;
+        check_canaries(&world.state, &job, world.state.now).map_err(|it| it.message)
+    };
+
+    for name in ["db", "web"] {
+        let refusal =
+            format!("group `{name}` cannot have a canary, because the job must move off node n0 as a whole");
+        let mut world = running(2, pinned(0));
+        assert_eq!(check(&world, pinned(0), name), Ok(()));
+        assert_eq!(check(&world, pinned(1), name), Err(refusal.clone()));
+
+        world.drain(0, None);
+        assert_eq!(check(&world, pinned(1), name), Err(refusal.clone()));
+        assert_eq!(check(&world, shop("shop"), name), Err(refusal));
+
+        // This job moves with its stable version first.
+        let mut world = running(2, shop("shop"));
+        world.drain(0, None);
+        assert_eq!(check(&world, shop("shop"), name), Ok(()));
+    }
+}
+
+#[test]
+fn rollback_pauses_while_the_node_of_its_version_is_unavailable() {
+    let mut world = running(2, pinned(0));
+    world.put(pinned(1));
+    (0..3).for_each(|_| world.settle_healthy());
+    assert!(world.allocs_on(0).is_empty());
+
+    cordon(&mut world, 0);
+    world.apply(Kind::ChangeDeployment { key: key(), version: None, action: DeploymentAction::Fail });
+    run(&mut world);
+    let record = world.state.jobs.get(&key()).expect("the job exists");
+    assert!(record.current().deployment.is_blocked(), "{:?}", record.current().deployment);
+
+    world.apply(Kind::NodeEligibility { node: world.node(0), eligibility: Eligibility::Eligible });
+    run(&mut world);
+    assert!(is_deployed(&world) && world.allocs_on(1).is_empty());
 }
