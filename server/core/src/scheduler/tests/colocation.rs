@@ -521,7 +521,10 @@ fn new_version_waits_for_its_step_when_the_job_moves_during_the_deployment() {
 
     // The slot of an allocation that is not healthy receives the new version.
     let web = *world.live("shop").last().expect("the job runs");
-    world.report_on(world.node(0), AllocStatus::new(web, u64::MAX, AllocState::Starting, Vec::new()));
+    let restarting = vec![ended_task("web", ExitReason::Exit(1))];
+    world.report_on(world.node(0), AllocStatus::new(web, 99, AllocState::Running, restarting));
+    assert!(world.alloc(web).is_active() && !world.alloc(web).healthy);
+
     world.put(with_resources(shop("shop"), 400, 1 << 20));
     let updated = world.state.jobs.get(&key()).expect("the job exists").current().version;
     world.lose(world.node(0));
