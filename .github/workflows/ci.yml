@@ -27,18 +27,13 @@ jobs:
       - uses: actions/checkout@v4
       - run: .ci/in-debian tests/run --long slow
 
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v4
-      - run: .ci/oldest-rust
-
   macos:
     strategy:
       matrix: {os: [macos-15, macos-15-intel]}
     runs-on: ${{ matrix.os }}
     steps:
       - uses: actions/checkout@v4
+      - run: rustup default 1.100
       - run: cargo build --locked -p minijob --no-default-features
       - run: cargo test --locked -p images
       # The template is checked in a child process, which starts differently on macOS.
@@ -77,7 +72,7 @@ jobs:
 
   release:
     if: github.ref_type == 'tag'
-    needs: [gate, slow, oldest-rust, macos, long]
+    needs: [gate, slow, macos, long]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -85,6 +80,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - run: rustup default 1.100
       - run: release/build "$GITHUB_REF_NAME"
       - run: release/publish "$GITHUB_REF_NAME"
         env:

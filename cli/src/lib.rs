@@ -38,7 +38,6 @@ pub use follow::{FollowState, Follower, Goal, Outcome};
 ///
 /// It starts no async runtime: `dev` and `agent` fork the executor before any thread exists, and `version` needs
 /// no runtime.
-#[must_use]
 pub fn main() -> ExitCode {
     #[cfg(feature = "daemons")]
     if let Some(code) = client::artifacts::serve_if_requested() {

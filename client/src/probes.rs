@@ -1,7 +1,6 @@
 //! The agent's HTTP health and metrics endpoints. Disabled unless an address is configured.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io::Write as _;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -79,7 +78,7 @@ pub async fn serve(
 async fn serve_connection(stream: TcpStream, agent: Observer, bearer: Arc<Option<String>>) {
     let service = service_fn(|request: Request<Incoming>| {
         let (agent, bearer) = (agent.clone(), bearer.clone());
-        async move { Ok::<_, Infallible>(handle_request(&request, &agent, bearer.as_deref()).await) }
+        async move { Ok::<_, !>(handle_request(&request, &agent, bearer.as_deref()).await) }
     });
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder.timer(TokioTimer::new()).keep_alive(false).max_buf_size(16 << 10);

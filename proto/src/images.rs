@@ -17,7 +17,7 @@ pub const LOST_IMAGE_CONDITION: &str = "lost image";
 const LOCAL_SEPARATOR: &str = "@docker:";
 
 /// How long an image stays after its upload, and after the last job has stopped using it.
-pub const UNUSED_RETENTION: Duration = Duration::from_secs(3600);
+pub const UNUSED_RETENTION: Duration = Duration::from_hours(1);
 
 /// `sha256:` and 64 hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

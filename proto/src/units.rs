@@ -229,7 +229,7 @@ mod tests {
     fn durations_need_a_unit() {
         assert_eq!(parse_duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(parse_duration("1.5s"), Ok(Duration::from_millis(1500)));
-        assert_eq!(parse_duration("7d"), Ok(Duration::from_secs(7 * 86_400)));
+        assert_eq!(parse_duration("7d"), Ok(Duration::from_hours(7 * 24)));
         let bare = parse_duration("5").expect_err("no unit");
         assert_eq!(bare.to_string(), "`5` has no unit: write for example `5s`");
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use support::disk::{Disk, with_own_mounts};
 use support::docker::{DockerDaemon, PASSWORD, Registry, USER};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 async fn client(docker: &DockerDaemon) -> Docker {
     let socket = docker.socket().display().to_string();
@@ -228,7 +228,7 @@ fn pull_on_full_disk_succeeds_after_gc() {
                 has_image(&docker, &old),
                 "a recently pulled image must be kept, because its container may not exist yet"
             );
-            let later = Timestamp(now().0 + Duration::from_secs(11 * 60).as_millis() as u64);
+            let later = Timestamp(now().0 + Duration::from_mins(11).as_millis() as u64);
             assert_eq!(images.sweep(&client, later).await.expect("it answers").len(), 1);
             images
                 .pull(&client, pull_request(&new))

@@ -13,7 +13,7 @@ use crate::{History, job};
 
 /// Leaves one token with two secrets, one join token, one enrolled agent, and a secret with two versions that a job uses.
 pub(crate) fn add(history: &mut History) {
-    let ttl = Duration::from_secs(3600);
+    let ttl = Duration::from_hours(1);
     let spec = |name: &str| {
         let scopes = vec![Scope { namespace: "shop".into(), jobs: Some("web-*".into()) }];
         TokenSpec { name: name.into(), role: Role::Deployer, scopes, ttl: Some(ttl) }

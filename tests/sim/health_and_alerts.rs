@@ -133,7 +133,7 @@ impl HealthAndAlerts {
         let jobs = state.jobs.iter().map(|(key, _)| key.clone());
         self.evaluate(state, &jobs.chain(self.alerter.observed.jobs_to_recheck()).collect())?;
         // Let the waiting times of the default rules pass.
-        self.alerter.alerting.now = state.now.plus(Duration::from_secs(2 * 3600));
+        self.alerter.alerting.now = state.now.plus(Duration::from_hours(2));
         self.alerter.route(state, &BTreeSet::new(), state.now)?;
         let open: BTreeSet<&AlertSubject> =
             self.alerter.alerting.alerts.open.values().map(|alert| &alert.subject).collect();

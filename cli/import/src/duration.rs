@@ -63,7 +63,7 @@ mod tests {
         for invalid in ["", "-1s", "s", "5 s", "1x", "1s2", "5.s.", "1e9h", "1d"] {
             assert_eq!(parse_monexec(invalid), None, "{invalid}");
         }
-        assert_eq!(parse_compose("1d12h"), Some(Duration::from_secs(36 * 3600)));
+        assert_eq!(parse_compose("1d12h"), Some(Duration::from_hours(36)));
         assert_eq!(
             (parse_compose("0"), parse_compose("5"), parse_compose("")),
             (Some(Duration::ZERO), None, None)

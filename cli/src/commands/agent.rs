@@ -96,7 +96,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let ended = agent.running.until_signal(&mut signals, on_hangup).await;
         let stopped = tokio::select! {
             stopped = agent.running.stop() => stopped,
-            never = daemon::sd_notify::extend_timeout() => match never {},
+            never = daemon::sd_notify::extend_timeout() => never,
             () = signals.next() => return Ok(Exit::INTERRUPTED),
         };
         ended.and(stopped)?;

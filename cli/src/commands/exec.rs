@@ -112,7 +112,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let result = tokio::select! {
             end = receive(&mut output, &mut notice) => end,
             error = forward_stdin(&input), if has_input => Err(error.into()),
-            never = resize(&input, args.tty) => match never {},
+            never = resize(&input, args.tty) => never,
             // In a pipeline, Ctrl-C must end this process at once, or it could forward the end of file of its writer.
             signal = termination_signal(), if raw.is_some() => Ok(Exit(128 + signal)),
         };
@@ -287,10 +287,8 @@ pub(super) fn message(kind: exec_input::Kind) -> v1::ExecRequest {
 }
 
 /// Sends the terminal size whenever it changes.
-async fn resize(input: &Input, tty: bool) -> std::convert::Infallible {
-    let Some(mut changes) = signal(SignalKind::window_change()).ok().filter(|_| tty) else {
-        return pending().await;
-    };
+async fn resize(input: &Input, tty: bool) -> ! {
+    let Some(mut changes) = signal(SignalKind::window_change()).ok().filter(|_| tty) else { pending().await };
     loop {
         changes.recv().await;
         if let Some((rows, columns)) = terminal::size() {

@@ -49,7 +49,7 @@ pub struct Args {
 }
 
 /// Also accepts a full service name, as `run` prints it.
-fn parse_target(text: &str) -> Result<String, std::convert::Infallible> {
+fn parse_target(text: &str) -> Result<String, !> {
     Ok(match text.split('.').collect::<Vec<_>>()[..] {
         [job, namespace, "internal"] => format!("{namespace}/{job}"),
         [group, job, namespace, "internal"] => format!("{namespace}/{job}.{group}"),

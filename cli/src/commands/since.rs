@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use jiff::civil::{DateTime, Time};
 use proto::api::DurationParam;
 use proto::time::Timestamp;
 use proto::units::parse_duration;
 
 /// The longest duration that [`parse_duration`] accepts.
-const MAX_AGE: Duration = Duration::from_secs(3650 * 24 * 3600);
+const MAX_AGE: Duration = Duration::from_hours(3650 * 24);
 
 /// The start of a time range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl Since {
         if let Ok(ago) = parse_duration(text) {
             return Ok(Self::Ago(ago));
         }
-        let at = text.parse().ok().or_else(|| local_time(text, &Zoned::now()));
+        let at = text.parse().ok().or_else(|| local_time(text, &ZonedDateTime::now()));
         at.map(Self::At).ok_or_else(|| {
             "expected a duration like 30s, 10m or 2h, or a time like 03:10, '2026-11-21 03:10' or 2026-11-21T09:30:00Z".to_owned()
         })
@@ -50,14 +50,19 @@ impl Since {
 
 /// Parses a time in the zone of `now`. Without a date, it is the latest such time, or one within the next hour, so that
 /// a range around the present works.
-fn local_time(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn local_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     let time_of_day = || {
         let time = ["%H:%M", "%H:%M:%S"].into_iter().find_map(|format| Time::strptime(format, text).ok())?;
-        let latest = now.datetime().checked_add(Duration::from_secs(3600)).ok()?;
+        let latest = now.datetime().checked_add(Duration::from_hours(1)).ok()?;
         let date = if time <= latest.time() { latest.date() } else { latest.date().yesterday().ok()? };
         Some(date.to_datetime(time))
     };
-    let zoned = text.parse::<DateTime>().ok().or_else(time_of_day)?.to_zoned(now.time_zone().clone()).ok()?;
+    let zoned = text
+        .parse::<DateTime>()
+        .ok()
+        .or_else(time_of_day)?
+        .to_zoned_datetime(now.time_zone().clone())
+        .ok()?;
     Some(Timestamp(zoned.timestamp().as_millisecond().try_into().ok()?))
 }
 

@@ -28,7 +28,7 @@ include the page cache. Agents take a sample every 10 seconds, and keep 31 days.
 
 const REFRESH: Duration = Duration::from_secs(5);
 /// The history from which the table of the current usage takes its recommendations.
-const RECOMMENDATION_RANGE: Duration = Duration::from_secs(24 * 3600);
+const RECOMMENDATION_RANGE: Duration = Duration::from_hours(24);
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[J";
 
 #[derive(Debug, clap::Args)]

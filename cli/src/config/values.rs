@@ -17,7 +17,7 @@ use proto::units;
 use crate::address::{self, Address, MAX_SERVERS};
 
 /// Minimum image retention, so that an hourly job does not pull its image on every run.
-const MIN_KEEP_IMAGES: Duration = Duration::from_secs(3600);
+const MIN_KEEP_IMAGES: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceAmounts {

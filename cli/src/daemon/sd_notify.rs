@@ -1,6 +1,5 @@
 //! Extends systemd's stop timeout during a graceful shutdown; see sd_notify(3). A daemon that hangs stops extending it and is killed.
 
-use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
@@ -14,9 +13,9 @@ const EXTENSION: Duration = Duration::from_secs(30);
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Extends the timeout periodically until the future is dropped. Does nothing without `NOTIFY_SOCKET`.
-pub async fn extend_timeout() -> Infallible {
+pub async fn extend_timeout() -> ! {
     let socket = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty());
-    let Some(socket) = socket else { return std::future::pending().await };
+    let Some(socket) = socket else { std::future::pending().await };
     loop {
         if let Err(error) = send(&socket) {
             tracing::warn!(%error, "cannot extend the systemd stop timeout");

@@ -21,7 +21,7 @@ pub fn ago(now: Timestamp, then: Timestamp) -> String {
 #[must_use]
 pub fn local_time(at: Timestamp, format: &str) -> String {
     let zoned = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    let zoned = zoned.map(|at| at.to_zoned(jiff::tz::TimeZone::system()));
+    let zoned = zoned.map(|at| at.to_zoned_datetime(jiff::tz::TimeZone::system()));
     zoned.map_or_else(|| at.to_string(), |zoned| zoned.strftime(format).to_string())
 }
 

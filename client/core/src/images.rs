@@ -42,7 +42,7 @@ pub fn next_to_remove(
 mod tests {
     use super::*;
 
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = Duration::from_hours(24);
     const PLENTY: DiskSpace = DiskSpace { free: 1 << 39, total: 1 << 40 };
     const FULL: DiskSpace = DiskSpace { free: 1 << 20, total: 1 << 40 };
 

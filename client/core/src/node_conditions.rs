@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn certificate_is_reported_within_the_expiry_margin() {
-        const MARGIN: Duration = Duration::from_secs(5 * 24 * 3600);
+        const MARGIN: Duration = Duration::from_hours(5 * 24);
         assert_eq!(certificate_expiring(NOW.plus(MARGIN * 2), MARGIN, NOW), None);
         let condition =
             certificate_expiring(NOW.plus(MARGIN / 2), MARGIN, NOW).expect("the certificate is expiring");

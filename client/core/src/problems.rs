@@ -15,7 +15,7 @@ use proto::time::{BootTime, Timestamp};
 pub const DEFAULT_DELAY: Duration = Duration::from_secs(15);
 
 /// How long a one-time problem, such as lost output, is reported after its last occurrence.
-pub const ONE_TIME_DURATION: Duration = Duration::from_secs(10 * 60);
+pub const ONE_TIME_DURATION: Duration = Duration::from_mins(10);
 
 /// Maximum number of conditions in a report. Conditions that block starts come first, then those of the node.
 const MAX_CONDITIONS: usize = 64;

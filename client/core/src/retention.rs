@@ -28,7 +28,7 @@ const KEEP_RUNS_MAX: usize = 5_000;
 pub const DISK_FREE_INODES: u64 = 64;
 
 /// How long working directories are kept for inspection, unless that is more than a tenth of the log retention.
-const KEEP_WORK_DIRS: Duration = Duration::from_secs(3600);
+const KEEP_WORK_DIRS: Duration = Duration::from_hours(1);
 
 /// The most that the working directories of all terminal allocations may use, however large the disk is.
 pub const WORK_DIRS_MAX: Usage = Usage { bytes: 100 << 20, inodes: 10_000 };
@@ -202,7 +202,7 @@ pub fn surplus_logs(allocs: &[TerminalAlloc], free: Usage) -> Vec<TerminalAlloc>
 
 /// How long the ephemeral volumes of a service outlast their allocation. A user may notice only after an update that
 /// they held data.
-const KEEP_VOLUMES: Duration = Duration::from_secs(7 * 24 * 3600);
+const KEEP_VOLUMES: Duration = Duration::from_hours(7 * 24);
 
 /// The allocations of one slot whose volumes are kept. With the running one, this is Swarm's `task-history-limit`.
 const KEEP_VOLUMES_PER_SLOT: usize = 4;
@@ -245,7 +245,7 @@ pub fn oldest(allocs: &[TerminalAlloc], count: usize) -> Vec<TerminalAlloc> {
 mod tests {
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     fn terminal(id: u64, ended_ms: u64, released: bool) -> TerminalAlloc {
         let ended_at = Timestamp(ended_ms);

@@ -1,6 +1,5 @@
 //! Runs the ingress process while the servers enable it on this node, and publishes its status as a node attribute.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 
 use network::control::Settings;
@@ -22,7 +21,7 @@ pub(super) async fn run(
     supervise: impl Fn(Settings) -> Supervisor,
     node: NodeState,
     catalog: SharedCatalog,
-    starting: oneshot::Sender<Infallible>,
+    starting: oneshot::Sender<!>,
 ) {
     let mut catalog = catalog.watch();
     let mut starting = Some(starting);

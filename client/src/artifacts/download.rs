@@ -71,7 +71,7 @@ impl Download {
 
     async fn get(&self, url: &Url, headers: &[(String, String)]) -> Result<Response, Failure> {
         let mut client = Client::builder()
-            .use_preconfigured_tls(ExternalTls::config(self.ca.as_deref())?)
+            .tls_backend_preconfigured(ExternalTls::config(self.ca.as_deref())?)
             .connect_timeout(STALL)
             .read_timeout(STALL)
             .user_agent("minijob")

@@ -1,7 +1,6 @@
 //! Registers unmanaged containers under the same ids as Registrator. [`client_core::registry::registrator`]
 //! derives the services.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +34,7 @@ pub struct Config {
 }
 
 /// Keeps the desired services and the monitored resources in sync with the unmanaged containers.
-pub async fn run(config: Config, services: Arc<DesiredServices>, monitored: Observations) -> Infallible {
+pub async fn run(config: Config, services: Arc<DesiredServices>, monitored: Observations) -> ! {
     let host = config.policy.hostname.clone();
     let on_change = |containers: &ContainerMap| {
         let is_registered = |container: &&Container| {
@@ -75,7 +74,7 @@ pub async fn run_standalone(
         all.map(|registry| discovery::sync(registry, node, services.clone(), Clock::System, stop.clone()));
     tokio::select! {
         _ = futures::future::join_all(all) => Ok(()),
-        never = run(config, services, Observations::default()) => match never {},
+        never = run(config, services, Observations::default()) => never,
     }
 }
 

@@ -18,7 +18,6 @@ pub mod testing;
 pub mod unix_sockets;
 pub mod volume_policy;
 
-use std::convert::Infallible;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -262,7 +261,7 @@ pub trait Driver: Send + Sync {
     }
 
     /// Watches for the driver's own problems until the future is dropped.
-    async fn monitor(&self) -> Infallible {
+    async fn monitor(&self) -> ! {
         std::future::pending().await
     }
 

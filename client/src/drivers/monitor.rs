@@ -1,7 +1,6 @@
 //! Reports an executor that does not respond, and task output that it could not write.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use network::tick;
@@ -24,7 +23,7 @@ pub(super) fn output_dropped(conditions: &Conditions, id: &AttemptId) {
 }
 
 /// Polls the executor. Never returns.
-pub(super) async fn run(driver: &ProcessDriver) -> Infallible {
+pub(super) async fn run(driver: &ProcessDriver) -> ! {
     let (conditions, mut exits) = (driver.conditions(), driver.exits());
     // The dropped bytes of the last poll. The first poll finds only drops that an earlier agent could report.
     let mut known: Option<HashMap<AttemptId, u64>> = None;

@@ -5,7 +5,6 @@
 //! [`Unavailable`].
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -231,7 +230,7 @@ impl Driver for ProcessDriver {
         self.conditions.clone()
     }
 
-    async fn monitor(&self) -> Infallible {
+    async fn monitor(&self) -> ! {
         super::monitor::run(self).await
     }
 

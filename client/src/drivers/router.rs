@@ -1,6 +1,5 @@
 //! Routes each attempt to the process driver or the Docker driver.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,7 +72,7 @@ impl Driver for DriverRouter {
         self.processes.conditions()
     }
 
-    async fn monitor(&self) -> Infallible {
+    async fn monitor(&self) -> ! {
         futures::future::select(self.processes.monitor(), self.containers.monitor()).await.factor_first().0
     }
 

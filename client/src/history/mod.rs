@@ -5,7 +5,6 @@ mod metrics;
 mod sampler;
 mod store;
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +24,7 @@ use crate::runner::allocs::manager;
 use crate::runner::tasks::perform::Context;
 
 /// A full disk has its own alert, so a failing write is only reported if it lasts.
-const WRITE_PROBLEM_DELAY: Duration = Duration::from_secs(15 * 60);
+const WRITE_PROBLEM_DELAY: Duration = Duration::from_mins(15);
 
 /// A handle to the history. Clones share it.
 #[derive(Clone, Debug)]
@@ -58,12 +57,7 @@ impl History {
         context.run_blocking(move || self.store.lock().flush()).await.ok();
     }
 
-    async fn take_samples(
-        &self,
-        context: &Context,
-        manager: &manager::Handle,
-        interval: Duration,
-    ) -> Infallible {
+    async fn take_samples(&self, context: &Context, manager: &manager::Handle, interval: Duration) -> ! {
         let mut sampler = Sampler::new();
         let mut ticks = tokio::time::interval(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -1,7 +1,6 @@
 //! The connection to one network process. It sends every change, and kills a process that stops responding.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -147,7 +146,7 @@ impl Link {
                     sender.send(event).await.ok();
                 }
             };
-            let Err(error): io::Result<Infallible> = tokio::select! {
+            let Err(error): io::Result<!> = tokio::select! {
                 ended = receive => ended,
                 ended = Sender::new(writer).run(&inputs, &self.process, waits, events) => ended,
             };
@@ -180,7 +179,7 @@ impl<'s> Sender<'s> {
         process: &Process,
         mut waits: tokio::sync::broadcast::Receiver<Wait>,
         mut events: mpsc::Receiver<Event>,
-    ) -> io::Result<Infallible> {
+    ) -> io::Result<!> {
         let mut catalog = inputs.catalog.subscribe();
         let mut table = inputs.allocs.table.subscribe();
         let mut ticks = tick::interval(PING_INTERVAL);

@@ -1,7 +1,6 @@
 //! The handle through which allocations describe themselves to the network process and wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +37,7 @@ pub(super) struct Table {
 #[derive(Clone, Debug)]
 pub(super) struct Wait {
     pub(super) condition: Condition,
-    _pending: Arc<oneshot::Sender<Infallible>>,
+    _pending: Arc<oneshot::Sender<!>>,
 }
 
 impl Default for LocalAllocs {

@@ -1,7 +1,6 @@
 //! Keeps one network process or ingress process with the current settings running, and reports its problems.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io;
 use std::net::Ipv4Addr;
@@ -87,7 +86,7 @@ impl Supervisor {
     }
 
     /// Runs until the future is dropped, which leaves the processes running.
-    pub async fn run(mut self) -> Infallible {
+    pub async fn run(mut self) -> ! {
         let directory = self.settings.directory();
         self.attach_running(&directory).await;
 

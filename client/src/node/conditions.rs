@@ -1,7 +1,6 @@
 //! Monitors the node's disks and the agent's certificate.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -47,7 +46,7 @@ pub async fn monitor(
     conditions: Conditions,
     observations: Observations,
     probed: watch::Sender<Vec<Disk>>,
-) -> Infallible {
+) -> ! {
     let mut probers: BTreeMap<PathBuf, DiskProber> = BTreeMap::new();
     let mut is_suspect = true;
     // A disk that is full at the start of the agent is reported at once.

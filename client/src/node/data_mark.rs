@@ -80,7 +80,7 @@ pub fn examine(path: &Path) -> io::Result<DataState> {
 pub fn flag_in_use(path: &Path) -> io::Result<Option<DataFlag>> {
     const MIN_DIRECTORIES: usize = 2;
     const MIN_FILES: usize = 5;
-    const MIN_AGE: Duration = Duration::from_secs(3600);
+    const MIN_AGE: Duration = Duration::from_hours(1);
     const MAX_ENTRIES: usize = 1000;
 
     let dir = open(path)?;

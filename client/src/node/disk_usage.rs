@@ -23,7 +23,7 @@ impl DiskUsage {
             Self::Host => Duration::from_secs(3),
             // Tests simulate days, and the threads would take minutes.
             #[cfg(any(test, feature = "testing"))]
-            Self::Fake(_) => Duration::from_secs(3600),
+            Self::Fake(_) => Duration::from_hours(1),
         }
     }
 

@@ -1,6 +1,5 @@
 //! Monitors systemd units. It polls every few seconds, and immediately when a unit's main process exits.
 
-use std::convert::Infallible;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_DELAY: Duration = Duration::from_millis(50);
 
 /// Polls the units and publishes their states. Never returns.
-pub async fn monitor(units: Vec<String>, conditions: Conditions, observations: Observations) -> Infallible {
+pub async fn monitor(units: Vec<String>, conditions: Conditions, observations: Observations) -> ! {
     loop {
         let found = match query_units(&units).await {
             Ok(found) => found,

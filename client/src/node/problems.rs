@@ -3,7 +3,6 @@
 //! A problem becomes a node condition. The servers record an event, raise an alert, and show the condition in
 //! the status of the node and of the affected jobs. Use it instead of a log line for anything that affects a job.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -134,7 +133,7 @@ impl Conditions {
     }
 
     /// Publishes each problem once its delay has passed. Never returns.
-    pub async fn publish(self, observations: Observations) -> Infallible {
+    pub async fn publish(self, observations: Observations) -> ! {
         loop {
             let now = self.now();
             let (conditions, next) = self.shared.problems.lock().report(now);

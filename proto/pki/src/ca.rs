@@ -18,7 +18,7 @@ use crate::member::{Member, Role};
 
 /// Validity of a member certificate. Long enough for a node to renew after weeks offline, and short enough
 /// for revoked certificates to expire.
-pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
+pub const CERTIFICATE_VALIDITY: Duration = Duration::from_hours(30 * 24);
 /// Remaining validity below which renewal is overdue. Renewal starts when a third remains.
 pub const EXPIRY_WARNING_THRESHOLD: Duration = Duration::from_secs(CERTIFICATE_VALIDITY.as_secs() / 6);
 /// Maximum size of a certificate signing request. One for a P-256 key has 250 bytes.

@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use rcgen::{CertificateParams, KeyPair};
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
 use crate::certificate::{self, CertificateInfo, CertificateInfoError};
+use crate::tls::PROVIDER;
 
 /// A new private key without a certificate.
 pub struct PendingIdentity {
@@ -100,8 +100,7 @@ impl Identity {
         let info = certificate::read(&certificate).map_err(Error::NotAMember)?;
         let chain = delegation.into_iter().chain([certificate.clone()]).map(CertificateDer::from).collect();
         let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.clone()));
-        let certified =
-            CertifiedKey::from_der(chain, private, &ring::default_provider()).map_err(|_| Error::Mismatch)?;
+        let certified = CertifiedKey::from_der(chain, private, &PROVIDER).map_err(|_| Error::Mismatch)?;
         Ok(Self { key, certificate, info, certified: Arc::new(certified) })
     }
 

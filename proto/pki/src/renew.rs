@@ -9,7 +9,7 @@ use crate::certificate::CertificateInfo;
 
 /// Longest sleep before the clock is read again, so that a clock change is noticed.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
+const MAX_RETRY_DELAY: Duration = Duration::from_hours(1);
 pub const MIN_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
     use crate::member::{Member, Role};
 
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = Duration::from_hours(24);
     const BEGIN: Timestamp = Timestamp(1_800_000_000_000);
 
     fn at(day: u32, seed: u64) -> Renewal {

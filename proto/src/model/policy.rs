@@ -94,7 +94,7 @@ impl Restart {
     };
     /// The default for batch jobs: 3 restarts in 24 hours, with a delay that doubles from 5 s.
     pub const BATCH: Self = Self {
-        interval: Interval::Window(Duration::from_secs(24 * 3600)),
+        interval: Interval::Window(Duration::from_hours(24)),
         delay: Duration::from_secs(5),
         ..Self::SERVICE
     };

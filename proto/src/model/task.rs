@@ -206,7 +206,7 @@ impl Task {
 
 impl Default for LogPolicy {
     fn default() -> Self {
-        let retain = Duration::from_secs(24 * 3600);
+        let retain = Duration::from_hours(24);
         Self { max_files: 10, max_file_bytes: 10 << 20, retain, file: None, journald: false }
     }
 }

@@ -64,7 +64,7 @@ impl AuditEntry {
                 *text = runs.map(shorten_token).collect();
             }
             if text.len() > max {
-                let end = (0..=max - 3).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+                let end = text.floor_char_boundary(max - 3);
                 *text = format!("{}...", &text[..end]);
             }
         }

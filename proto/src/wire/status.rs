@@ -329,10 +329,7 @@ pub fn reason_from_wire(reason: v1::ExitReason) -> Result<ExitReason, BadMessage
 
 /// Truncates a string from an agent to `max_bytes`, because it will be replicated and stored.
 fn truncated(mut text: String, max_bytes: usize) -> String {
-    if text.len() > max_bytes {
-        let end = (0..=max_bytes).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-        text.truncate(end);
-    }
+    text.truncate(text.floor_char_boundary(max_bytes));
     text
 }
 

@@ -26,7 +26,7 @@ struct Client {
 
 /// `ca` holds the certificates that verify the server, in PEM.
 pub(super) fn new(ca: Option<&str>, retry_after: RetryAfter) -> Result<Box<dyn HttpClient>, BoxError> {
-    let builder = reqwest::Client::builder().use_preconfigured_tls(ExternalTls::config(ca)?);
+    let builder = reqwest::Client::builder().tls_backend_preconfigured(ExternalTls::config(ca)?);
     let http = builder.timeout(REQUEST_TIMEOUT).user_agent("minijob").build()?;
     Ok(Box::new(Client { http, retry_after }))
 }

@@ -50,7 +50,7 @@ async fn starts(hosts: &[(String, CertificateRecord)], order_time: Duration, sec
 
 /// Returns the seconds at which the orders of one host start in ten minutes, if none ever ends.
 async fn seconds_of_starts(record: CertificateRecord) -> Vec<u64> {
-    let starts = starts(&[(HOST.to_owned(), record)], Duration::from_secs(3600), 600).await;
+    let starts = starts(&[(HOST.to_owned(), record)], Duration::from_hours(1), 600).await;
     starts.iter().map(|start| start.second).collect()
 }
 
@@ -107,7 +107,7 @@ async fn parallel_orders_are_limited_and_failing_hosts_come_last() {
     let mut hosts: Vec<_> = (0..20).map(|number| (format!("a{number}.example"), failing.clone())).collect();
     hosts.push((HOST.to_owned(), CertificateRecord::default()));
 
-    let starts = starts(&hosts, Duration::from_secs(3600), 60).await;
+    let starts = starts(&hosts, Duration::from_hours(1), 60).await;
 
     assert_eq!(starts.len(), MAX_PARALLEL_ORDERS);
     assert_eq!(starts[0].host, HOST);

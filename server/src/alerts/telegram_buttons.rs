@@ -17,7 +17,7 @@ use crate::alerts::secrets::Secrets;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Duration of a mute by button. Must match the button's label.
-const MUTE_DURATION: Duration = Duration::from_secs(2 * 3600);
+const MUTE_DURATION: Duration = Duration::from_hours(2);
 
 pub(super) async fn run(alerting: Notifier) {
     let (mut config, mut revision) = (ConfigCache::default(), None::<Revision>);

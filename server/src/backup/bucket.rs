@@ -164,7 +164,7 @@ fn region(url: &Url) -> String {
 fn client() -> Result<Client, Error> {
     let tls = ExternalTls::config(None).map_err(|error| Error::refused(error.to_string()))?;
     let client = Client::builder()
-        .use_preconfigured_tls(tls)
+        .tls_backend_preconfigured(tls)
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(REQUEST_TIMEOUT)
         .user_agent("minijob")

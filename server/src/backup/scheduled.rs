@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Age at which an unfinished backup file is deleted.
-const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 
 /// The configuration and counters of a server's scheduled backups. Clones share the counters.
 #[derive(Clone, Debug)]
@@ -133,7 +133,7 @@ mod tests {
 
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     #[test]
     fn writes_due_backup_and_removes_oldest() {

@@ -19,7 +19,7 @@ use crate::secrets::SecretStore;
 /// A change reaches the bucket within this time, and a failed upload is repeated after it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// The time between uploads while no user changes anything.
-const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
+const IDLE_INTERVAL: Duration = Duration::from_hours(1);
 /// Object stores fail single requests now and then.
 const FAILURES_BEFORE_ALERT: u32 = 2;
 

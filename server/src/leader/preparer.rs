@@ -14,7 +14,7 @@ use crate::volumes::Agents;
 /// Further preparations wait, so that a drain does not pull the images of all its jobs at once.
 const MAX_RUNNING: usize = 4;
 /// The time after which a node that has not finished counts as failed.
-const TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const TIMEOUT: Duration = Duration::from_mins(15);
 /// The attempts after interruptions. For example, the agents may still be reconnecting to a new leader.
 const ATTEMPTS: u32 = 5;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

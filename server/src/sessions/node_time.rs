@@ -9,7 +9,7 @@ use proto::time::Timestamp;
 const TOLERANCE_MS: u64 = 1500;
 
 /// How far ahead a time from an agent may be. Clients cannot parse a response with a time after the year 9999.
-pub(super) const FUTURE_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+pub(super) const FUTURE_MAX: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// A node's wall clock, as one message shows it.
 #[derive(Clone, Copy, Debug)]

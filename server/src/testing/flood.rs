@@ -1,6 +1,5 @@
 //! Clients that hold a server's resources.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -21,7 +20,7 @@ pub(crate) async fn stalled_upload(channel: Channel, method: &str, token: String
     let request = http::Request::post(format!("/minijob.v1.{method}"))
         .header("content-type", "application/grpc")
         .header("authorization", format!("Bearer {token}"))
-        .body(tonic::body::Body::new(Body::from_stream(parts.map(Ok::<_, Infallible>))));
+        .body(tonic::body::Body::new(Body::from_stream(parts.map(Ok::<_, !>))));
     let response = channel.oneshot(request.unwrap()).await.ok()?;
     match tonic::Status::from_header_map(response.headers()) {
         Some(status) => Some(Error::from(&status)),

@@ -43,7 +43,7 @@ impl LiveCluster {
         epoch.expect("a cluster");
 
         // These tests have no agents to renew leases, so use a long timeout.
-        let settings = Settings { node_timeout: Duration::from_secs(3600), ..Settings::default() };
+        let settings = Settings { node_timeout: Duration::from_hours(1), ..Settings::default() };
         live.propose(Kind::PutSettings(settings)).await;
         live
     }

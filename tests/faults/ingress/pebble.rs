@@ -47,7 +47,7 @@ impl Pebble {
     pub fn start_for_dns_challenges(cluster: &Cluster) -> Self {
         let name_server =
             "pebble-challtestsrv -dns01 :5353 -http01 '' -https01 '' -tlsalpn01 '' >dns.log 2>&1 &";
-        Self::start_with(cluster, 1, Duration::from_secs(90 * 86_400), name_server)
+        Self::start_with(cluster, 1, Duration::from_hours(90 * 24), name_server)
     }
 
     fn start_with(cluster: &Cluster, hosts: usize, lifetime: Duration, name_server: &str) -> Self {

@@ -107,7 +107,7 @@ fn upgrade_and_add_a_host(world: &World) {
 #[ignore = "ten minutes: tests/run --long laptop"]
 fn site_from_a_dockerfile_survives_its_laptop_and_a_host() {
     let mut world = World::create(4);
-    Pebble::start_for(&world.outside, 3, Duration::from_secs(90 * 86_400)).add_record("shop.example.com");
+    Pebble::start_for(&world.outside, 3, Duration::from_hours(90 * 24)).add_record("shop.example.com");
     world.laptop.run_ok("iptables -A OUTPUT -p tcp --dport 4650 -j DROP");
     write_application(&world);
 

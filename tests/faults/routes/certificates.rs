@@ -11,7 +11,7 @@ use support::wait::until;
 fn one_order_serves_all_nodes_despite_a_leader_change_and_a_wrong_record() {
     let mut cluster = Cluster::start_three();
     cluster.run_ok(&["operator", "settings", "set", "node_timeout=2m"]);
-    let pebble = Pebble::start(&cluster, Duration::from_secs(86_400));
+    let pebble = Pebble::start(&cluster, Duration::from_hours(24));
     pebble.add_record("shop.example.com");
     let leader = cluster.leader();
     cluster.submit(&cluster.web_job("shop", "shop.example.com", ""));

@@ -49,7 +49,7 @@ impl World {
     pub(super) fn create() -> Self {
         let (release, outside) = (Release::build(1), Cluster::new(0, 0));
         let (admin, dir) = (outside.net.admin_netns(), outside.file(""));
-        let pebble = Pebble::start_for(&outside, 3, Duration::from_secs(90 * 86_400));
+        let pebble = Pebble::start_for(&outside, 3, Duration::from_hours(90 * 24));
         pebble.add_record("shop.example.com");
         pebble.add_record("staging.example.com");
         admin.sh(&format!(

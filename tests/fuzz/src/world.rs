@@ -180,12 +180,16 @@ pub fn commands() -> Vec<Command> {
         Kind::PutSettings(Settings::default()),
         Kind::Gc(Gc { allocs: allocs.iter().map(|(id, _)| *id).collect() }),
     ];
-    let with_request = |(number, kind)| Command {
+    kinds.into_iter().enumerate().map(with_request).collect()
+}
+
+/// Returns the command at this position of a sequence. Every second command has a request ID.
+fn with_request((number, kind): (usize, Kind)) -> Command {
+    Command {
         now: Timestamp(2_000 + number as u64 * 1_000),
         request: if number % 2 == 1 { RequestId(number as u128) } else { RequestId::default() },
         actor: "me".into(),
         source: String::new(),
         kind,
-    };
-    kinds.into_iter().enumerate().map(with_request).collect()
+    }
 }

@@ -91,7 +91,7 @@ pub(super) fn group(
         for after in &service.after {
             add_dependency(&mut group, &mut service.task, after, &by_name, owners);
         }
-        service.task.restart = Some(service.restart).filter(|_| !is_alone);
+        service.task.restart = (!is_alone).then_some(service.restart);
         group.tasks.insert(name, Box::new(service.task));
     }
     if kind.is_per_node() {

@@ -86,7 +86,7 @@ impl Project<'_> {
 
     /// Reads a duration, rounded to whole milliseconds.
     pub fn duration(&mut self, node: &Node, key: &str) -> Option<Duration> {
-        const MAX_DURATION: Duration = Duration::from_secs(3650 * 86_400);
+        const MAX_DURATION: Duration = Duration::from_hours(3650 * 24);
         match node.text().and_then(duration::parse_compose).filter(|duration| *duration <= MAX_DURATION) {
             Some(exact) => Some(Duration::from_millis(proto::time::millis(exact))),
             None => self.expected(node, key, "a duration such as `30s` or `1m30s`", ""),

@@ -102,7 +102,7 @@ fn time_to_unhealthy(check: &Healthcheck) -> Duration {
     const DEFAULT: Duration = Duration::from_secs(30);
     let attempt = check.interval.unwrap_or(DEFAULT) + check.timeout.unwrap_or(DEFAULT);
     let total = check.start_period.unwrap_or_default() + attempt * (check.retries.unwrap_or(3) + 1);
-    total.min(Duration::from_secs(365 * 86_400))
+    total.min(Duration::from_hours(365 * 24))
 }
 
 #[cfg(test)]
@@ -128,7 +128,7 @@ mod tests {
         let slow = task(&service("deploy: {replicas: 3, update_config: {parallelism: 0, monitor: 1h}}")).0;
         assert!(slow.update.max_parallel >= slow.count);
         let patient = task(&service("healthcheck: {start_period: 10m, interval: 1m, retries: 20}")).0;
-        assert!(patient.update.healthy_deadline > Duration::from_secs(30 * 60), "{:?}", patient.update);
+        assert!(patient.update.healthy_deadline > Duration::from_mins(30), "{:?}", patient.update);
         assert_eq!(patient.update.crash_deadline, Some(Duration::from_secs(60)));
         let invalid = error_text(&service("deploy: {update_config: {order: first}}"));
         assert!(invalid.contains("expected `start-first` or `stop-first`"), "{invalid}");

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use bollard::Docker;
 use client::drivers::docker::daemon::Daemon;
-use client::drivers::docker::images::{Config, Images, PullRequest, registry_digests};
+use client::drivers::docker::images::{Config, Images, PullRequest, inspect_image, registry_digests};
 use proto::error::Error;
 use proto::model::{Container, ImageName, Pull};
 
@@ -37,7 +37,7 @@ impl LocalDocker {
         mut on_progress: impl FnMut(String),
     ) -> Result<(), Error> {
         let client = self.client().await?;
-        let is_present = client.inspect_image(&container.image).await.is_ok();
+        let is_present = inspect_image(&client, &container.image).await.is_ok();
         match container.pull {
             Pull::Missing | Pull::Never if is_present => return Ok(()),
             Pull::Never => {
@@ -72,7 +72,7 @@ impl LocalDocker {
     /// # Errors
     /// `Kind::Refused` if Docker does not have the image.
     pub async fn digest(&self, container: &Container) -> Result<Option<String>, Error> {
-        let found = self.client().await?.inspect_image(&container.image).await;
+        let found = inspect_image(&self.client().await?, &container.image).await;
         let found = found.map_err(|error| self.to_error(error))?;
         Ok(registry_digests(&found, &parse_image(&container.image)?).pop())
     }

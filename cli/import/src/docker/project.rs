@@ -208,7 +208,8 @@ impl LocalDocker {
         // Docker responds only after the container has exited.
         let timeout = DOCKER_TIMEOUT * 12 + Duration::from_secs(old.grace_secs);
         let client = self.client().await?.with_timeout(timeout);
-        client.stop_container(&old.id, None).await.map_err(|error| self.to_error(error))
+        client.stop_container(&old.id, None).await.map_err(|error| self.to_error(error))?;
+        Ok(())
     }
 
     /// Restores a container's original state. Retries for a while, because Docker may be restarting or a port

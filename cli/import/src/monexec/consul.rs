@@ -39,8 +39,8 @@ pub struct ConsulEntry {
 impl ConsulSection {
     /// monexec's default for `url`.
     pub const DEFAULT_URL: &str = "http://localhost:8500";
-    const DEFAULT_TTL: Duration = Duration::from_secs(2 * 60);
-    const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+    const DEFAULT_TTL: Duration = Duration::from_mins(2);
+    const DEFAULT_TIMEOUT: Duration = Duration::from_mins(5);
 
     /// Adds the settings of another file, as monexec does.
     ///

@@ -3,7 +3,6 @@
 mod show;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -224,11 +223,11 @@ impl Cluster {
         let notice = async {
             tokio::time::sleep(STOP_NOTICE_DELAY).await;
             stderr.notice("waiting for tasks to exit; press Ctrl-C again to kill them");
-            std::future::pending::<Infallible>().await
+            std::future::pending::<!>().await
         };
         tokio::select! {
             result = graceful => result.map(|()| false),
-            never = notice => match never {},
+            never = notice => never,
             () = signals.next() => Ok(true),
         }
     }

@@ -146,7 +146,7 @@ fn read(file: Option<&Path>, flags: &Flags) -> Result<Config, Error> {
 }
 
 /// Default snapshot interval. An hour's worth of changes can be redone by hand.
-const DEFAULT_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(3600);
+const DEFAULT_SNAPSHOT_INTERVAL: Duration = Duration::from_hours(1);
 /// Default number of snapshots to keep, which covers two days at the default interval.
 const DEFAULT_SNAPSHOTS_KEEP: u32 = 48;
 /// Minimum snapshot interval. A snapshot of a large cluster takes seconds to write.

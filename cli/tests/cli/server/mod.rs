@@ -4,7 +4,6 @@ mod calls;
 mod script;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -105,7 +104,7 @@ impl Fake {
     }
 
     /// Checks the token, and passes the request to the generated service or to [`Self::answer`].
-    async fn route(self, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
+    async fn route(self, request: http::Request<Body>) -> Result<http::Response<Body>, !> {
         let given = request.headers().get("authorization").and_then(|value| value.to_str().ok());
         if given != Some(&format!("Bearer {TOKEN}")) {
             return Ok(Status::from(Error::forbidden("unknown token")).into_http());

@@ -244,7 +244,7 @@ impl CheckState {
     #[must_use]
     pub fn miss(mut self, check: &Check, reason: String, now: BootTime) -> Self {
         let since = *self.missed_since.get_or_insert(self.next_at);
-        self.overdue = Some(reason).filter(|_| now.since(since) >= OVERDUE_AFTER);
+        self.overdue = (now.since(since) >= OVERDUE_AFTER).then_some(reason);
         self.next_at = self.next_after_failure(check, now).min(now.plus(MISSED_RETRY));
         self
     }

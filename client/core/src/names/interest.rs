@@ -9,7 +9,7 @@ use proto::ids::NodeId;
 use proto::time::BootTime;
 
 /// A daily job still finds its links open.
-const RETENTION: Duration = Duration::from_secs(25 * 3600);
+const RETENTION: Duration = Duration::from_hours(25);
 
 /// The groups that this node uses.
 #[derive(Debug, Default)]

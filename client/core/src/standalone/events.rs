@@ -295,6 +295,6 @@ mod tests {
             assert_eq!(short_duration(Duration::from_millis(millis)), shown);
         }
         assert_eq!(short_duration(Duration::from_secs(180)), "3m");
-        assert_eq!(short_duration(Duration::from_secs(86_400 * 3)), "3d");
+        assert_eq!(short_duration(Duration::from_hours(3 * 24)), "3d");
     }
 }

@@ -8,7 +8,7 @@ use proto::time::BootTime;
 use super::{Phase, TaskPolicy, TaskState};
 
 /// Interruptions that are less than this apart count as a loop. It exceeds the longest delay in [`crate::resume`].
-const LOOP_GAP: Duration = Duration::from_secs(15 * 60);
+const LOOP_GAP: Duration = Duration::from_mins(15);
 
 /// SIGHUP, SIGKILL and SIGTERM, which an init system sends at shutdown.
 const SHUTDOWN_SIGNALS: [i32; 3] = [1, 9, 15];

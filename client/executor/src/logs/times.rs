@@ -44,8 +44,9 @@ struct Mark {
 impl Mark {
     fn to_bytes(self) -> [u8; MARK_BYTES] {
         let mut bytes = [0; MARK_BYTES];
-        for (chunk, number) in bytes.chunks_exact_mut(8).zip([self.at, self.before.0, self.after.0]) {
-            chunk.copy_from_slice(&number.to_le_bytes());
+        let (words, _) = bytes.as_chunks_mut();
+        for (word, number) in words.iter_mut().zip([self.at, self.before.0, self.after.0]) {
+            *word = number.to_le_bytes();
         }
         bytes
     }

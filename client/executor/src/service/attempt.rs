@@ -233,7 +233,7 @@ fn tail_text(bytes: &[u8]) -> String {
     }
     // Each invalid byte becomes a three-byte replacement character, so the string can exceed the limit.
     let least = text.len().saturating_sub(TAIL_BYTES_MAX);
-    let from = (least..text.len()).find(|&at| text.is_char_boundary(at)).unwrap_or(0);
+    let from = text.ceil_char_boundary(least);
     let line = text[from..].find('\n').map(|at| from + at + 1).filter(|&line| line < text.len());
     text.drain(..line.unwrap_or(from));
     text

@@ -4,7 +4,6 @@ pub mod message;
 mod resolver;
 mod upstream;
 
-use std::convert::Infallible;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
@@ -80,9 +79,9 @@ pub async fn serve(tables: Arc<Tables>, peers: Arc<Peers>, Sockets { udp, tcp }:
             resolver.refresh();
         }
     };
-    let (never, ..): (Infallible, _, _, _) =
+    let (never, ..): (!, _, _, _) =
         tokio::join!(refresh, serve_udp(&resolver, &udp), serve_tcp(&resolver, &tcp), serve_ipv6(&resolver));
-    match never {}
+    never
 }
 
 async fn serve_ipv6(resolver: &Arc<Resolver>) {

@@ -1,6 +1,5 @@
 //! Compresses the responses of a route with `compress`.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -62,9 +61,8 @@ pub(super) async fn apply(
     let mut request = Request::new(());
     request.headers_mut().insert(header::ACCEPT_ENCODING, accepted);
     let mut response = Some(response);
-    let backend = service_fn(move |_| {
-        std::future::ready(Ok::<_, Infallible>(response.take().expect("there is one request")))
-    });
+    let backend =
+        service_fn(move |_| std::future::ready(Ok::<_, !>(response.take().expect("there is one request"))));
 
     let compression = Compression::new(backend).quality(LEVEL).compress_when(SizeAbove::new(0));
     let Ok(mut response) = compression.oneshot(request).await;

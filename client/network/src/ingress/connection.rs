@@ -1,6 +1,5 @@
 //! Accepts the connections of clients, and closes the idle ones.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -76,7 +75,7 @@ pub(super) enum Service {
 }
 
 impl Ingress {
-    pub(super) async fn accept(self: &Arc<Self>, listener: TcpListener, service: Service) -> Infallible {
+    pub(super) async fn accept(self: &Arc<Self>, listener: TcpListener, service: Service) -> ! {
         loop {
             let (socket, from) = match listener.accept().await {
                 Ok(accepted) => accepted,

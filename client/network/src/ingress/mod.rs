@@ -25,7 +25,6 @@ mod tcp;
 mod tests;
 mod workers;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,7 +177,7 @@ impl Ingress {
     }
 
     /// Applies each new configuration and each change of health.
-    async fn follow_tables(&self) -> Infallible {
+    async fn follow_tables(&self) -> ! {
         let mut catalog = self.tables.catalog.subscribe();
         let mut passes = self.proxy.peers().passes.subscribe();
         loop {
@@ -207,7 +206,7 @@ impl Ingress {
     }
 
     /// Periodically reports the traffic and the problems of the ingress, and starts the probes of suspected copies.
-    async fn report_and_probe(self: &Arc<Self>) -> Infallible {
+    async fn report_and_probe(self: &Arc<Self>) -> ! {
         loop {
             tokio::time::sleep(TRAFFIC_INTERVAL).await;
 

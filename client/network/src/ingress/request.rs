@@ -1,6 +1,5 @@
 //! Answers one request: finds its route, and applies the route's rules.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +43,7 @@ impl Ingress {
         self: Arc<Self>,
         request: Request<Incoming>,
         peer: Arc<Peer>,
-    ) -> Result<Response<Reply>, Infallible> {
+    ) -> Result<Response<Reply>, !> {
         let routes = self.routes.load_full();
         let (head, body) = request.into_parts();
         let origin = Origin::of(&head, &peer, &routes.config.trusted_proxies);

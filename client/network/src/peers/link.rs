@@ -372,7 +372,7 @@ async fn connect(peers: &Peers, link: &Link) -> io::Result<Box<Stream>> {
 }
 
 /// Opens the link and reads announcements until it fails.
-async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infallible> {
+async fn subscribe(peers: &Peers, link: &Link) -> io::Result<!> {
     let mut stream = Box::pin(connect(peers, link)).await?;
     within(SETUP_TIMEOUT, tunnel::request(&mut stream, &Request::Link)).await?.map_err(io::Error::other)?;
     let address = stream.tcp().peer_addr()?;

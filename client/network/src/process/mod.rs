@@ -5,7 +5,6 @@ mod confine;
 mod requests;
 mod sockets;
 
-use std::convert::Infallible;
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -198,7 +197,7 @@ impl Process {
         }
     }
 
-    async fn accept(self: Arc<Self>, listener: UnixListener) -> Infallible {
+    async fn accept(self: Arc<Self>, listener: UnixListener) -> ! {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => drop(tokio::spawn(self.clone().serve_connection(stream))),

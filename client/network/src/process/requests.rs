@@ -1,6 +1,5 @@
 //! Serves the connections to the control socket.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -43,7 +42,7 @@ impl Process {
         }
     }
 
-    async fn serve_agent(self: &Arc<Self>, mut stream: UnixStream) -> io::Result<Infallible> {
+    async fn serve_agent(self: &Arc<Self>, mut stream: UnixStream) -> io::Result<!> {
         let (reader, mut writer) = stream.split();
         let (answers, mut done) = mpsc::channel(ANSWER_QUEUE);
         let report = async {
@@ -75,7 +74,7 @@ impl Process {
         self: &Arc<Self>,
         mut reader: BufReader<ReadHalf<'_>>,
         answers: &mpsc::Sender<u64>,
-    ) -> io::Result<Infallible> {
+    ) -> io::Result<!> {
         loop {
             match control::receive(&mut reader).await? {
                 Request::Catalog(changes) => self.tables.change_catalog(changes),

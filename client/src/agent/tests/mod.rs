@@ -35,7 +35,7 @@ mod templates;
 const CLUSTER: ClusterEpoch = ClusterEpoch(77);
 const STOP: DesiredStatus = DesiredStatus::Stop(Duration::ZERO);
 /// Maximum time to wait for a state, on tokio's clock.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
+const WAIT_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// A mock driver that can be made to return an empty list of attempts.
 struct LossyDriver(Mock, Arc<AtomicBool>);

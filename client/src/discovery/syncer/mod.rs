@@ -2,7 +2,6 @@
 //! unchanged services cost only a keep-alive.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,7 +118,7 @@ async fn sync_until_error(
     services: &DesiredServices,
     clock: Clock,
     state: &mut SyncState,
-) -> Result<Infallible> {
+) -> Result<!> {
     let mut version = services.version();
     let mut cache = fetch_registry(registry, services, &mut state.claimed).await?;
     loop {

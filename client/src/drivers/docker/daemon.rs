@@ -1,6 +1,5 @@
 //! Connection to the Docker daemon and tracking of its availability.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,7 +123,7 @@ impl Daemon {
     }
 
     /// Reports the outages of a daemon that has responded before. A node may not have Docker at all.
-    pub(super) async fn report_outages(&self, conditions: Conditions) -> Infallible {
+    pub(super) async fn report_outages(&self, conditions: Conditions) -> ! {
         let mut status = self.status();
         loop {
             let problem = match &*status.borrow_and_update() {

@@ -37,7 +37,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long the input of an aborted command stays open if the command does not exit.
-const ABORT_TIMEOUT: Duration = Duration::from_secs(3600);
+const ABORT_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Docker ends a terminal session at these keys and cannot turn that off. Its default, Ctrl-P Ctrl-Q, would delay
 /// every Ctrl-P.

@@ -1,7 +1,6 @@
 //! Lists and watches the containers that minijob did not start and that have a writable mount.
 
 use std::collections::{HashMap, VecDeque};
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -52,7 +51,7 @@ impl ForeignContainers {
 
     /// Sends a message whenever any container starts. It holds the container if that is a foreign writer, even if
     /// the container has ended since.
-    pub async fn watch_starts(&self, starts: mpsc::Sender<Option<ForeignContainer>>) -> Infallible {
+    pub async fn watch_starts(&self, starts: mpsc::Sender<Option<ForeignContainer>>) -> ! {
         loop {
             // The driver reports an outage of Docker itself.
             self.forward_starts(&starts).await.ok();

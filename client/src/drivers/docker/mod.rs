@@ -45,7 +45,6 @@ mod volumes;
 mod watch;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -278,7 +277,7 @@ impl Driver for DockerDriver {
         self.shared.executor.conditions()
     }
 
-    async fn monitor(&self) -> Infallible {
+    async fn monitor(&self) -> ! {
         self.shared.daemon.report_outages(self.conditions()).await
     }
 

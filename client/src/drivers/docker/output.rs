@@ -262,8 +262,8 @@ pub(super) fn tail(dir: &Path, task: &str, started_at_ms: u64) -> String {
     let bytes: Vec<u8> = Stream::ALL.into_iter().flat_map(last).collect();
     let mut text = String::from_utf8_lossy(&bytes).into_owned();
     // Each invalid byte expands to a three-byte replacement character, so trim again.
-    let from = (text.len().saturating_sub(TAIL_BYTES_MAX)..text.len()).find(|&at| text.is_char_boundary(at));
-    text.drain(..from.unwrap_or(0));
+    let from = text.ceil_char_boundary(text.len().saturating_sub(TAIL_BYTES_MAX));
+    text.drain(..from);
     text
 }
 

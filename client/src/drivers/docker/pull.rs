@@ -12,7 +12,7 @@ use proto::wire::v1::LocalTag;
 use tokio_util::sync::CancellationToken;
 
 use super::error::{DockerError, Result};
-use super::images::{ImageError, PullRequest, copy_tag, registry_digests};
+use super::images::{ImageError, PullRequest, copy_tag, inspect_image, registry_digests};
 use super::state::parse_time;
 use super::{Shared, label, namespaces};
 use crate::drivers::{AttemptId, Container};
@@ -172,7 +172,7 @@ impl Shared {
     /// Returns what a tag refers to on this node, or `None` if Docker does not respond.
     pub(super) async fn local_tag(&self, image: &str) -> Option<LocalTag> {
         let (client, name) = (self.daemon.client().await.ok()?, ImageName::parse(image).ok()?);
-        let Some(found) = self.daemon.optional(client.inspect_image(image).await).ok()? else {
+        let Some(found) = self.daemon.optional(inspect_image(&client, image).await).ok()? else {
             return Some(LocalTag::default());
         };
         let options =
@@ -194,7 +194,7 @@ impl Shared {
     ) -> Result<Container> {
         if let Some(key) = image_key(container) {
             let tag = copy_tag(&key);
-            if key.is_built() || self.daemon.optional(client.inspect_image(&tag).await)?.is_some() {
+            if key.is_built() || self.daemon.optional(inspect_image(client, &tag).await)?.is_some() {
                 return Ok(with_local_image(container.clone(), tag));
             }
         }
@@ -208,10 +208,11 @@ impl Shared {
         let Some(id) = local_id(&container).cloned() else {
             return Ok(container);
         };
-        if self.daemon.optional(client.inspect_image(tag).await)?.and_then(|it| it.id).as_ref() == Some(&id) {
+        if self.daemon.optional(inspect_image(client, tag).await)?.and_then(|it| it.id).as_ref() == Some(&id)
+        {
             return Ok(container);
         }
-        if self.daemon.optional(client.inspect_image(&id).await)?.is_none() {
+        if self.daemon.optional(inspect_image(client, &id).await)?.is_none() {
             if container.settings.local.as_ref().is_some_and(|local| !local.is_pinned) {
                 container.settings.labels.insert(label::LOST_IMAGE.to_owned(), id);
                 return Ok(container);
@@ -226,7 +227,7 @@ impl Shared {
 
     async fn has_image(&self, client: &Docker, container: &Container) -> Result<bool> {
         let settings = &container.settings;
-        let Some(image) = self.daemon.optional(client.inspect_image(&settings.reference()).await)? else {
+        let Some(image) = self.daemon.optional(inspect_image(client, &settings.reference()).await)? else {
             return Ok(false);
         };
         if !self.may_use(&image, container).await {
@@ -275,7 +276,7 @@ impl Shared {
         let _shown = ShownProgress(self, id);
         match token.run_until_cancelled(pull.outcome()).await.ok_or(DockerError::Canceled)? {
             Ok(pulled) => {
-                let image = self.daemon.optional(client.inspect_image(&settings.reference()).await)?;
+                let image = self.daemon.optional(inspect_image(client, &settings.reference()).await)?;
                 if let Some(id) = image.and_then(|image| image.id) {
                     let is_private = pulled.is_new && has_auth;
                     self.images.open_to(&id, namespaces::of(&container.job), is_private).await;

@@ -70,7 +70,8 @@ impl Shared {
 
     async fn start_sandbox(&self, client: &Docker, name: &str) -> Result<()> {
         self.connect_networks(client, name).await?;
-        self.daemon.check(client.start_container(name, None).await)
+        self.daemon.check(client.start_container(name, None).await)?;
+        Ok(())
     }
 
     /// Removes the sandbox, even if it is running.

@@ -1,7 +1,6 @@
 //! Watches containers that no agent started.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
@@ -60,7 +59,7 @@ impl UnmanagedContainers {
     /// Calls `on_change` whenever the containers change, and after a full resync every `resync`. A failed
     /// container stays listed with its last running configuration until it is removed. No calls are made
     /// while Docker is unavailable.
-    pub async fn watch(&self, resync: Duration, mut on_change: impl FnMut(&ContainerMap)) -> Infallible {
+    pub async fn watch(&self, resync: Duration, mut on_change: impl FnMut(&ContainerMap)) -> ! {
         let mut containers = ContainerMap::new();
         loop {
             // The error is already published in the daemon's status.
@@ -74,7 +73,7 @@ impl UnmanagedContainers {
         containers: &mut ContainerMap,
         resync: Duration,
         on_change: &mut impl FnMut(&ContainerMap),
-    ) -> Result<Infallible, Unavailable> {
+    ) -> Result<!, Unavailable> {
         let client = self.daemon.client().await?;
         let mut events = pin!(container_events(&client, &CHANGE_EVENTS));
         // List all containers before the first callback, or the missing ones would be considered gone.

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::containers::listed_name;
 use super::error::{DockerError, Result};
+use super::images::inspect_image;
 use super::pinned_mounts::Pinned;
 use super::unix_sockets::claim_mounts;
 use super::{Shared, label, namespaces};
@@ -161,11 +162,11 @@ impl Shared {
         token: &CancellationToken,
     ) -> Result<Vec<String>> {
         let reference = container.settings.reference();
-        let image = match self.daemon.optional(client.inspect_image(&reference).await)? {
+        let image = match self.daemon.optional(inspect_image(client, &reference).await)? {
             Some(image) if self.may_use(&image, container).await => image,
             _ => {
                 self.pull(client, id, container, token).await?;
-                self.daemon.check(client.inspect_image(&reference).await)?
+                self.daemon.check(inspect_image(client, &reference).await)?
             }
         };
         Ok(image.config.and_then(|config| config.volumes).unwrap_or_default())

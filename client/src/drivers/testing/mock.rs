@@ -178,7 +178,7 @@ impl Mock {
             attempt.tail.push_str(text);
             attempt.tail.push('\n');
             let excess = attempt.tail.len().saturating_sub(TAIL_BYTES_MAX);
-            let from = (excess..).find(|&at| attempt.tail.is_char_boundary(at)).unwrap_or(0);
+            let from = attempt.tail.ceil_char_boundary(excess);
             attempt.tail.drain(..from);
         }
     }

@@ -41,7 +41,7 @@ pub async fn monitor(tasks: Arc<Context>, manager: Handle) {
     let Some(docker) = tasks.driver.containers().foreign_containers() else { return };
     let (sender, starts) = mpsc::channel(QUEUED_STARTS);
     tokio::select! {
-        never = docker.watch_starts(sender) => match never {},
+        never = docker.watch_starts(sender) => never,
         () = report(&tasks, &manager, starts) => {}
     }
 }

@@ -1,6 +1,5 @@
 //! Reports the shared limits that are reached as node conditions.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use crate::runner::tasks::perform::Context;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Raises one condition for each exhausted pool, and shows it with the job that waits or was refused. Never returns.
-pub async fn monitor(context: Arc<Context>, manager: Handle) -> Infallible {
+pub async fn monitor(context: Arc<Context>, manager: Handle) -> ! {
     let mut raised = Vec::new();
     loop {
         let exhausted: Vec<Exhausted> =

@@ -338,7 +338,7 @@ pub fn to_attempt_exit(context: &Context, mut exit: Exited) -> AttemptExit {
     if let Some(line) = has_failed.then(|| unix_sockets::denial(&dir, &exit.id.task)).flatten() {
         exit.tail = exit.tail.lines().chain([line.as_str()]).map(|line| format!("{line}\n")).collect();
         let excess = exit.tail.len().saturating_sub(TAIL_BYTES_MAX);
-        exit.tail.drain(..(excess..).find(|at| exit.tail.is_char_boundary(*at)).unwrap_or(0));
+        exit.tail.drain(..exit.tail.ceil_char_boundary(excess));
     }
     let reason = match exit.cause {
         _ if exit.stop_requested => ExitReason::Stopped,

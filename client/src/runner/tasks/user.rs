@@ -134,8 +134,9 @@ pub fn job_uid(spec: &Spec) -> Option<u32> {
     let is_mapped = |id: &u32| {
         let Ok(map) = std::fs::read_to_string("/proc/self/uid_map") else { return true };
         let numbers: Vec<u32> = map.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-        let covers = |line: &[u32]| id.checked_sub(line[0]).is_some_and(|offset| offset < line[2]);
-        numbers.chunks_exact(3).any(covers)
+        let covers =
+            |&[first, _, count]: &[u32; 3]| id.checked_sub(first).is_some_and(|offset| offset < count);
+        numbers.as_chunks().0.iter().any(covers)
     };
     spec.uid.filter(|_| Uid::effective().is_root()).filter(is_mapped)
 }

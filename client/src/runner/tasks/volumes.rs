@@ -187,7 +187,7 @@ pub fn check_nested(
         let outer = targets.iter().filter(|outer| **outer != inner && inner.starts_with(outer)).max()?;
         let bind = start.binds.iter().find(|bind| bind.target == *outer && !bind.read_only)?;
         let is_volume = volumes.values().any(|volume| volume.path == bind.source);
-        Some(bind.source.join(inner.strip_prefix(outer).ok()?)).filter(|_| is_volume)
+        is_volume.then_some(bind.source.join(inner.strip_prefix(outer).ok()?))
     };
     let mut paths = targets.iter().copied().chain(workdir).filter_map(on_host);
     let is_refused = |path: &PathBuf| !path.exists() && policy.is_reserved(path);

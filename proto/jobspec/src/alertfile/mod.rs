@@ -27,7 +27,7 @@ pub const ALERT_SECRET_BYTES: usize = 32 << 10;
 
 /// Default reminder intervals. The last interval repeats indefinitely.
 const DEFAULT_REMINDERS: [Duration; 3] =
-    [Duration::from_secs(3600), Duration::from_secs(6 * 3600), Duration::from_secs(24 * 3600)];
+    [Duration::from_hours(1), Duration::from_hours(6), Duration::from_hours(24)];
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -11,7 +11,7 @@ use proto::units::parse_duration;
 use crate::yaml::{Entries, Node, Reader};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// A daily period during which only severe alerts are sent. Other alerts are sent at the end of the period if
 /// they are still firing.
@@ -29,7 +29,7 @@ impl QuietHours {
     #[must_use]
     pub fn until(&self, now: Timestamp) -> Option<Timestamp> {
         let at = jiff::Timestamp::from_millisecond(i64::try_from(now.0).ok()?).ok()?;
-        let local = at.to_zoned(self.zone.clone());
+        let local = at.to_zoned_datetime(self.zone.clone());
         let time = local.time();
         let over_midnight = self.from > self.to;
         let is_quiet = match over_midnight {
@@ -41,7 +41,7 @@ impl QuietHours {
         }
         let day =
             if over_midnight && time >= self.from { local.date().tomorrow().ok()? } else { local.date() };
-        let end = day.to_datetime(self.to).to_zoned(self.zone.clone()).ok()?;
+        let end = day.to_datetime(self.to).to_zoned_datetime(self.zone.clone()).ok()?;
         // When daylight saving time ends, an hour repeats and the computed end can be in the past.
         u64::try_from(end.timestamp().as_millisecond()).ok().map(|end| Timestamp(end).max(now.plus(MINUTE)))
     }

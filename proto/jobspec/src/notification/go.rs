@@ -49,7 +49,8 @@ const FUNCTIONS: &[(&str, Func)] = &[
     ("toJson", |args| exactly(args).map(|[value]| json(value).to_string().into())),
     ("toPrettyJson", |args| exactly(args).map(|[value]| format!("{:#}", json(value)).into())),
     ("dict", |args| {
-        let entries = args.chunks_exact(2).map(|pair| (pair[0].to_string(), pair[1].clone()));
+        let (pairs, _) = args.as_chunks();
+        let entries = pairs.iter().map(|[key, value]| (key.to_string(), value.clone()));
         Ok(Value::Map(entries.collect()))
     }),
     ("now", |_| Ok(mask(&proto::time::now().to_string()).into())),
@@ -188,7 +189,7 @@ fn date(mut layout: &str, time: &str, zone: &str) -> Output {
         format.push_str(to);
         layout = &layout[from.len()..];
     }
-    let zoned = TimeZone::get(zone).map(|zone| timestamp(time).to_zoned(zone));
+    let zoned = TimeZone::get(zone).map(|zone| timestamp(time).to_zoned_datetime(zone));
     let text = zoned.and_then(|time| jiff::fmt::strtime::format(&format, &time));
     text.map(|text| mask(&text).into()).map_err(|error| FuncError::Generic(error.to_string()))
 }

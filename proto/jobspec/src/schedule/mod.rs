@@ -22,7 +22,7 @@ use crate::yaml::quote;
 
 const MAX_EXPRESSIONS: usize = 32;
 const MAX_EXPRESSION_BYTES: usize = 512;
-const MAX_INTERVAL: Duration = Duration::from_secs(366 * 86_400);
+const MAX_INTERVAL: Duration = Duration::from_hours(366 * 24);
 /// The rarest day, a February 29 on a given weekday, returns after 40 years at most.
 const SEARCH_YEARS: i16 = 41;
 /// The search for an expression's first match starts at 2030-01-01, so that validation does not depend on a clock.

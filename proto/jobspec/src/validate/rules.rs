@@ -24,7 +24,7 @@ pub const MIN_MAX_RUN: Duration = Duration::from_secs(1);
 /// Minimum `stop_after`. It must cover a few heartbeat round trips.
 pub const MIN_STOP_AFTER: Duration = Duration::from_secs(3);
 /// Maximum `stop_after`. Servers keep lost allocations for longer than this.
-pub const MAX_STOP_AFTER: Duration = Duration::from_secs(3600);
+pub const MAX_STOP_AFTER: Duration = Duration::from_hours(1);
 /// The largest finite `attempts`. `-1` means unlimited.
 pub const MAX_ATTEMPTS: i64 = 1_000_000;
 /// The highest signal number on Linux.

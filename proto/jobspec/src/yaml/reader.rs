@@ -113,9 +113,8 @@ impl<'r> Reader<'r> {
         }
         // One large value can have hundreds of errors.
         const SEARCHED_BYTES: usize = 16 << 10;
-        let end = (0..=node.end.min(node.at.byte + SEARCHED_BYTES))
-            .rfind(|end| self.source.text.is_char_boundary(*end));
-        let text = self.source.text.get(node.at.byte..end.unwrap_or(0)).unwrap_or("");
+        let end = self.source.text.floor_char_boundary(node.end.min(node.at.byte + SEARCHED_BYTES));
+        let text = self.source.text.get(node.at.byte..end).unwrap_or("");
         let at = text.find(part).map_or(node.at, |offset| self.source.mark(node.at.byte + offset));
         self.error(at, message, hint);
     }

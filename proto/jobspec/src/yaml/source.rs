@@ -37,7 +37,7 @@ impl<'t> Source<'t> {
         let byte = byte.min(self.text.len());
         let line = self.line_starts.partition_point(|start| *start <= byte).max(1);
         let start = self.line_starts[line - 1];
-        let end = (byte..).find(|end| self.text.is_char_boundary(*end)).unwrap_or(byte);
+        let end = self.text.ceil_char_boundary(byte);
         let before = self.text[start..end].chars().count();
         Mark { line: line as u32, column: before as u32 + 1, byte }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use serde_saphyr::granit_parser::{Event, Marker, Parser, ScanError, Span, Tag, options};
+use serde_saphyr::granit_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Span, Tag, options};
 
 use super::source::{Mark, Source};
 use super::{error_position, syntax};
@@ -184,26 +184,26 @@ impl Builder {
         let at = mark(&span.start);
         let tag_at = span.tag_start.as_ref().map_or(at, mark);
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id, tag, .. } => {
                 let (is_text, tag) = self.check_tag(tag.as_deref(), tag_at);
-                let quoted = is_text || *style != serde_saphyr::granit_parser::ScalarStyle::Plain;
+                let quoted = is_text || !matches!(style, ScalarStyle::Plain { .. });
                 let null = !quoted && matches!(&**text, "" | "~" | "null" | "Null" | "NULL");
                 self.last_text = (at.line, mark(&span.end).line);
                 let value = if null { Value::Null } else { Value::Text { text: text.to_string(), quoted } };
                 self.count(at, 1, text.len())?;
                 let end = span.end.byte_offset().unwrap_or(at.byte).max(at.byte);
                 self.parsed_until = end;
-                self.attach(Rc::new(Node { tag, ..Node::new(at, end, value) }), *anchor);
+                self.attach(Rc::new(Node { tag, ..Node::new(at, end, value) }), *anchor_id);
             }
-            Event::SequenceStart(_, anchor, tag) | Event::MappingStart(_, anchor, tag) => {
+            Event::SequenceStart { anchor_id, tag, .. } | Event::MappingStart { anchor_id, tag, .. } => {
                 let (_, tag) = self.check_tag(tag.as_deref(), tag_at);
                 self.count(at, 1, 0)?;
-                let is_list = matches!(event, Event::SequenceStart(..));
-                self.open.push(OpenCollection { at, tag, anchor: *anchor, is_list, items: Vec::new() });
+                let is_list = matches!(event, Event::SequenceStart { .. });
+                self.open.push(OpenCollection { at, tag, anchor: *anchor_id, is_list, items: Vec::new() });
             }
-            Event::SequenceEnd | Event::MappingEnd => self.close(mark(&span.end).byte),
-            Event::Alias(anchor) => self.alias(*anchor, at)?,
-            Event::DocumentEnd => self.anchors.clear(),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close(mark(&span.end).byte),
+            Event::Alias { anchor_id, .. } => self.alias(*anchor_id, at)?,
+            Event::DocumentEnd { .. } => self.anchors.clear(),
             _ => {}
         }
         Ok(())
@@ -276,7 +276,7 @@ impl Builder {
     fn close(&mut self, end: usize) {
         let Some(OpenCollection { at, tag, anchor, is_list, items }) = self.open.pop() else { return };
         // After a syntax error, the last key may have no value. That key is dropped.
-        let pairs = || items.chunks_exact(2).map(|pair| (Rc::clone(&pair[0]), Rc::clone(&pair[1])));
+        let pairs = || items.as_chunks().0.iter().map(|[key, value]| (Rc::clone(key), Rc::clone(value)));
         let value = if is_list { Value::List(items) } else { Value::Map(pairs().collect()) };
         self.attach(Rc::new(Node { tag, ..Node::new(at, end.max(at.byte), value) }), anchor);
     }

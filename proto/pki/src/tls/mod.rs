@@ -43,7 +43,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The crypto provider. Passed to every configuration explicitly, so that the process-wide default has no
 /// effect.
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc-rs doubles the build time")]
+pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(ring::default_provider()));
 
 /// The TLS exporter label for [`crate::proof`]. It differs from the label of RFC 9266, which other programs
 /// may use.

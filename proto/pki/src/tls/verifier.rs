@@ -166,7 +166,7 @@ mod tests {
     use crate::testing::{self, NOW, member};
     use crate::tls::{Trust, explain};
 
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = Duration::from_hours(24);
 
     fn at(time: Timestamp) -> UnixTime {
         UnixTime::since_unix_epoch(Duration::from_millis(time.0))

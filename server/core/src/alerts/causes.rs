@@ -15,7 +15,7 @@ use crate::format::approx_duration;
 /// The minimum time between an alert's last notification and the report that an outage has returned, indexed by
 /// the number of earlier such reports. It limits a flapping service to one notification per hour.
 const RETURN_DELAYS: [Duration; 4] =
-    [Duration::ZERO, Duration::from_secs(60), Duration::from_secs(600), Duration::from_secs(3600)];
+    [Duration::ZERO, Duration::from_secs(60), Duration::from_secs(600), Duration::from_hours(1)];
 /// A cause that has returned is reported once it has lasted this long, however often it has flapped.
 const LASTING_RETURN: Duration = Duration::from_secs(300);
 /// The same for a group without a healthy allocation.
@@ -23,7 +23,7 @@ const LASTING_OUTAGE: Duration = Duration::from_secs(60);
 /// A group that serves for this long has recovered from its outage, even if the job has other problems.
 const OUTAGE_GAP: Duration = Duration::from_secs(60);
 /// A cause that ended this long ago is forgotten, so that it is new if it returns.
-const CAUSE_RETENTION: Duration = Duration::from_secs(3600);
+const CAUSE_RETENTION: Duration = Duration::from_hours(1);
 /// With more related causes than this, such as exit codes of one task, further ones are reported together.
 const RELATED_CAUSES: usize = 8;
 /// The minimum time between an alert's last notification and the report of those further causes.

@@ -16,7 +16,7 @@ use crate::state::{Alloc, Interruption, JobRecord, NodeRecord, State};
 pub(super) const REPORT_DELAY: Duration = Duration::from_secs(60);
 const DOCKER_RESTART_TIME: Duration = Duration::from_secs(40);
 /// How long an interruption waits for an alert. No alert records it if no rule matches it.
-const UNREPORTED_RETENTION: Duration = Duration::from_secs(30 * 60);
+const UNREPORTED_RETENTION: Duration = Duration::from_mins(30);
 /// After more interruptions in a row, nothing is delayed. Otherwise a loop could delay every notification forever.
 const MAX_IN_A_ROW: u32 = 3;
 

@@ -30,7 +30,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(5);
 /// How long the loss of a node that has announced its shutdown stands in for `job_down` and `quorum_at_risk`.
 pub const REBOOT_GRACE: Duration = Duration::from_secs(300);
 /// How long a resolved problem of a run waits for an alert. No alert records it if no rule matches it.
-const UNREPORTED_RETENTION: Duration = Duration::from_secs(30 * 60);
+const UNREPORTED_RETENTION: Duration = Duration::from_mins(30);
 
 #[must_use]
 pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> SubjectStatus {

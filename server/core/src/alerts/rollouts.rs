@@ -14,7 +14,7 @@ use crate::state::secrets::{SecretId, service_pins};
 use crate::state::{Halt, JobRecord, Phase, State, truncate_tail};
 
 /// How long the alert about a rollback stays open if no later deployment succeeds.
-const ROLLBACK_ALERT_TIME: Duration = Duration::from_secs(24 * 3600);
+const ROLLBACK_ALERT_TIME: Duration = Duration::from_hours(24);
 
 pub(super) fn conditions<'s>(
     state: &'s State,

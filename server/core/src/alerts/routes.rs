@@ -14,7 +14,7 @@ use crate::state::State;
 /// The first order often fails only because a new DNS record has not spread yet.
 const MIN_FAILED_ORDERS: u32 = 2;
 /// A certificate raises an alert in the last sixth of its lifetime, but at most for this long.
-const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(21 * 24 * 3600);
+const MAX_EXPIRY_WARNING: Duration = Duration::from_hours(21 * 24);
 
 /// Returns the findings of the routes that are in use. `validity_in_secret` returns the first and the last valid time of
 /// a certificate that comes from a secret.

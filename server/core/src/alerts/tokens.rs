@@ -9,9 +9,9 @@ use super::conditions::{Condition, new_alert};
 use crate::state::ApiToken;
 
 /// How long before its expiry a token raises an alert.
-const WARNING_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
+const WARNING_TIME: Duration = Duration::from_hours(7 * 24);
 /// A token with a shorter TTL is meant for one session or one pipeline, and is expected to expire.
-const MIN_TTL: Duration = Duration::from_secs(24 * 3600);
+const MIN_TTL: Duration = Duration::from_hours(24);
 
 pub(super) fn expiring(token: &ApiToken, now: Timestamp) -> Option<Condition> {
     let is_watched = !token.is_replaced && token.spec.ttl >= Some(MIN_TTL);

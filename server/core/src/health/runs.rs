@@ -16,7 +16,7 @@ use crate::state::{Alloc, JobRecord, Next, RunProblem, State};
 /// A schedule that a clock step holds for longer than this is reported.
 const LONG_HOLD: Duration = Duration::from_secs(60);
 /// The time that a run without `max_run` may take to start its main tasks before that is reported.
-const START_LIMIT: Duration = Duration::from_secs(3600);
+const START_LIMIT: Duration = Duration::from_hours(1);
 /// Leaves time for an image pull, even if `max_run` is short.
 const MIN_START_LIMIT: Duration = Duration::from_secs(300);
 

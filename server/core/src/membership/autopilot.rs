@@ -49,7 +49,7 @@ impl DowntimeTracker {
 mod tests {
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     /// Creates one voter for each reachability flag.
     fn voters(reachable: &[bool]) -> Vec<ServerHealth> {

@@ -165,7 +165,7 @@ fn unmet_for_dependency(state: &State, record: &JobRecord, dependency: &Dependen
     }
     let several = groups.len() > 1;
     let describe = |progress: &Progress| {
-        let group = Some(progress.group.clone()).filter(|_| dependency.group.is_some() || several);
+        let group = (dependency.group.is_some() || several).then(|| progress.group.clone());
         progress.describe(&Dependency { group, ..dependency.clone() })
     };
     open.iter().filter(|progress| !progress.is_met()).map(describe).collect()

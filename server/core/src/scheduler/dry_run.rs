@@ -273,7 +273,7 @@ fn rollout_plan(state: &State, item: &PlanItem) -> Option<RolloutPlan> {
     let spec = record.spec(&item.group)?;
     let old = state.allocs.get(record.occupant_of(&item.group, item.ranges.first()?.first_index)?)?;
     let old_spec = record.spec_of(old)?;
-    let default_delay = Some(old_spec.default_shutdown_delay()).filter(|_| order == Order::StartFirst);
+    let default_delay = (order == Order::StartFirst).then(|| old_spec.default_shutdown_delay());
     let delay = old_spec.shutdown_delay.or(default_delay).unwrap_or_default();
     let reason = (order == Order::StopFirst).then(|| stop_first_reason(spec, old_spec, old));
     Some(RolloutPlan {

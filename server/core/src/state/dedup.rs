@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{Outcome, Rejection};
 
 /// How long a result is cached. This is longer than any client keeps retrying.
-pub const TTL: Duration = Duration::from_secs(15 * 60);
+pub const TTL: Duration = Duration::from_mins(15);
 
 /// The results of recent writes that had a request id.
 #[derive(Clone, Debug, Default)]

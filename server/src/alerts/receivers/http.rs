@@ -26,7 +26,7 @@ pub(super) fn client(
 ) -> Result<Client, DeliveryError> {
     let tls = ExternalTls::config(ca).map_err(|error| DeliveryError::permanent(error.to_string()))?;
     let mut client = Client::builder()
-        .use_preconfigured_tls(tls)
+        .tls_backend_preconfigured(tls)
         .timeout(timeout)
         .connect_timeout(CONNECT_TIMEOUT.min(timeout))
         .pool_max_idle_per_host(0)

@@ -24,7 +24,7 @@ use crate::api::views;
 
 const ALERTS_FILE_BYTES: usize = 64 << 10;
 /// Maximum duration of a mute. Use an alert rule to silence something permanently.
-const MAX_MUTE: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_MUTE: Duration = Duration::from_hours(365 * 24);
 const TELEGRAM_API_URL: &str = "https://api.telegram.org";
 
 /// Lists active and resolved alerts, channels and mutes. Only operators get the configuration file.

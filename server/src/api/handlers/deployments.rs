@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Call, Handler, resolve};
 use crate::api::views;
 
-const MAX_OUTCOME_WAIT: Duration = Duration::from_secs(3600);
+const MAX_OUTCOME_WAIT: Duration = Duration::from_hours(1);
 /// Canaries become ready by time alone, so a change of the state is not enough to end a wait.
 const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(200);
 

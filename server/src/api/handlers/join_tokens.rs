@@ -12,8 +12,8 @@ use server_core::state::{EnrollmentChange, JoinTokenRecord, Kind};
 
 use super::{Call, Handler};
 
-const DEFAULT_TTL: Duration = Duration::from_secs(3600);
-const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
+const DEFAULT_TTL: Duration = Duration::from_hours(1);
+const MAX_TTL: Duration = Duration::from_hours(365 * 24);
 
 /// Creates a join token. A repeated request returns the same token.
 ///

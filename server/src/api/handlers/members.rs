@@ -15,7 +15,7 @@ use crate::raft::MemberStatus;
 
 /// How long a revocation outlives the certificate. A lagging server, whose clock may be ahead, may have
 /// renewed it once more.
-const REVOCATION_MARGIN: Duration = Duration::from_secs(24 * 3600);
+const REVOCATION_MARGIN: Duration = Duration::from_hours(24);
 
 /// Lists all members, including revoked ones and agents that are not nodes. Servers come first, and each role is sorted by name.
 impl Handler for ListMembers {

@@ -21,9 +21,9 @@ use crate::api::views;
 use crate::cluster::Cluster;
 
 /// Default drain deadline. It gives batch jobs a chance to finish.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(3600);
+const DRAIN_DEADLINE: Duration = Duration::from_hours(1);
 /// Longest drain deadline. Longer drains use no deadline.
-const DRAIN_DEADLINE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+const DRAIN_DEADLINE_MAX: Duration = Duration::from_hours(365 * 24);
 /// Maximum size of a drain message, which is stored with the node and in an event.
 const DRAIN_MESSAGE_BYTES: usize = 1024;
 
@@ -148,7 +148,7 @@ impl Handler for DrainNode {
             let message = format!("the message has {bytes} bytes, which exceeds the limit of {max}");
             return Err(Error::invalid(message));
         }
-        let deadline = Some(deadline.unwrap_or(DRAIN_DEADLINE)).filter(|_| !no_deadline);
+        let deadline = (!no_deadline).then(|| deadline.unwrap_or(DRAIN_DEADLINE));
         let maintenance_timeout = maintenance_timeout_ms.map(Duration::from_millis);
         if let Some(value) = maintenance_timeout.map(SettingValue::Time) {
             let change = SettingChange { setting: Setting::MaintenanceTimeout, value };

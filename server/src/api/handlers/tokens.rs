@@ -18,9 +18,9 @@ use crate::cluster::Cluster;
 const RESERVED_NAMES: [&str; 6] = [ADMIN_TOKEN, "server", "agent", "anonymous", "unknown", "telegram"];
 const MAX_SCOPES: usize = 32;
 const MIN_TTL: Duration = Duration::from_secs(1);
-const MAX_TTL: Duration = Duration::from_secs(3650 * 24 * 3600);
+const MAX_TTL: Duration = Duration::from_hours(3650 * 24);
 /// How long an old secret keeps working after a rotation. It covers the week in which its expiry raises an alert.
-const DEFAULT_GRACE: Duration = Duration::from_secs(7 * 24 * 3600);
+const DEFAULT_GRACE: Duration = Duration::from_hours(7 * 24);
 
 /// Creates a token. Without `token`, generates a secret. Repeating the call with the same secret changes nothing.
 ///

@@ -20,7 +20,7 @@ use super::{Call, Caller, resolve};
 use crate::api::views;
 
 /// The explanation covers this much time before and after the requested time.
-const MARGIN: Duration = Duration::from_secs(15 * 60);
+const MARGIN: Duration = Duration::from_mins(15);
 /// The most events. Those closest to the requested time are kept, and each kind keeps at least one.
 const MAX_EVENTS: usize = 30;
 /// The most copies, nodes and routes whose usage is described.

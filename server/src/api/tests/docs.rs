@@ -32,7 +32,7 @@ fn world() -> (World, AllocId) {
     let down = TaskStatus {
         phase: TaskPhase::Backoff(world.now.plus(Duration::from_secs(1))),
         pid: 0,
-        last_exit: Some(task_exit(ExitReason::Exit(7), world.now, Duration::from_secs(3600))),
+        last_exit: Some(task_exit(ExitReason::Exit(7), world.now, Duration::from_hours(1))),
         ..running("web", world.now)
     };
     world.report(second, AllocState::Running, vec![down]);

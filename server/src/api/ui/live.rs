@@ -1,6 +1,5 @@
 //! Live updates: renders an open page again when the state changes, and sends it if it differs.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -91,7 +90,7 @@ pub(super) fn events(
     let leader = |it: &crate::raft::Leadership| (it.is_leader, it.leader.clone());
     let first = leader(&leadership.borrow());
     let changed = async move { leadership.wait_for(|now| leader(now) != first).await.is_ok() };
-    let event = |item| Ok::<_, Infallible>(Event::default().json_data(item).unwrap_or_default());
+    let event = |item| Ok::<_, !>(Event::default().json_data(item).unwrap_or_default());
     let events =
         Sse::new(items.take_until(changed).map(event)).keep_alive(KeepAlive::new().interval(HEARTBEAT));
     // nginx would otherwise buffer the events.

@@ -1,6 +1,5 @@
 //! The log pages, their stream of lines, and the download.
 
-use std::convert::Infallible;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -224,7 +223,7 @@ pub(in crate::api) async fn download(
             (header::CONTENT_TYPE, "text/plain; charset=utf-8".to_owned()),
             (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}.log\"")),
         ];
-        let body = Body::from_stream(chunks.map(|chunk| Ok::<_, Infallible>(file_lines(&chunk))));
+        let body = Body::from_stream(chunks.map(|chunk| Ok::<_, !>(file_lines(&chunk))));
         Ok((headers, body).into_response())
     });
     response.unwrap_or_else(|error| document(Err(error), Some(&viewer(&caller)), false, &context))

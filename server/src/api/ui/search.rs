@@ -21,7 +21,7 @@ use super::Source;
 use crate::api::handlers::{self, Call};
 
 /// The range that is tried first, because the last matches of a longer one require reading all of it.
-const RECENT: Duration = Duration::from_secs(15 * 60);
+const RECENT: Duration = Duration::from_mins(15);
 const CONTEXT_LINES: u8 = 2;
 const END: Timestamp = Timestamp(u64::MAX);
 const LINE_CHARS: usize = 1000;

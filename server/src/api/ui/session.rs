@@ -27,8 +27,8 @@ use crate::api::credential::Credential;
 use crate::membership::certificates::Certificates;
 
 pub(in crate::api) const CSRF: HeaderName = HeaderName::from_static("minijob-csrf");
-pub(super) const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
-const RECENT_LOGIN: Duration = Duration::from_secs(3600);
+pub(super) const LIFETIME: Duration = Duration::from_hours(7 * 24);
+const RECENT_LOGIN: Duration = Duration::from_hours(1);
 /// The start of the cookie's name. The port follows, so that two clusters on one host have separate cookies.
 pub(super) const COOKIE_PREFIX: &str = "minijob_session_";
 /// The key file of a server without a cluster key, in its data directory.

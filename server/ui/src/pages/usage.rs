@@ -32,7 +32,7 @@ pub const RANGES: [TimeRange; 5] = [
 
 impl TimeRange {
     const fn new(name: &'static str, hours: u64, step_minutes: u64) -> Self {
-        Self { name, length: Duration::from_secs(hours * 3600), step: Duration::from_secs(step_minutes * 60) }
+        Self { name, length: Duration::from_hours(hours), step: Duration::from_mins(step_minutes) }
     }
 
     #[must_use]

@@ -268,10 +268,12 @@ impl RouteHealth {
                 // has worked, and it has waited much longer than the route's slowest answer.
                 let is_overdue =
                     self.slowest.limit().is_some_and(|limit| latency >= limit.max(MIN_ABANDONED));
-                if !is_overdue || !endpoint.has_worked {
+                let has_failed = is_overdue && endpoint.has_worked;
+                if !has_failed {
+                    // The outcome is unknown, so the request stays out of the sample.
                     return false;
                 }
-                true
+                has_failed
             }
         };
 

@@ -13,7 +13,7 @@ use crate::registry::{GROUP, JOB, NAMESPACE};
 
 /// How long a task keeps the last instances of a service that has none. The limit exists because another job may get
 /// their ports, and because the service may have been removed on purpose.
-pub const LOSS_GRACE: Duration = Duration::from_secs(5 * 60);
+pub const LOSS_GRACE: Duration = Duration::from_mins(5);
 
 /// A call of `service` by a task of the group `caller`.
 #[derive(Clone, Copy, Debug)]

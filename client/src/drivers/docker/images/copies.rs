@@ -8,7 +8,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bollard::Docker;
 use bollard::models::ImageInspect;
-use bollard::query_parameters::{ImportImageOptions, ListImagesOptions, RemoveImageOptions};
+use bollard::query_parameters::{
+    ExportImageOptions, ImportImageOptions, ListImagesOptions, RemoveImageOptions,
+};
 use futures::{StreamExt as _, TryStreamExt as _};
 use images::{Link, SavedImage, Store, StoredSource};
 use parking_lot::Mutex;
@@ -19,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Images, Progress};
+use super::{Images, Progress, inspect_image};
 
 /// Docker reports nothing while it prepares or unpacks an archive.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(900);
@@ -29,7 +31,7 @@ const SAVE_SPACE_FACTOR: u64 = 3;
 
 /// The first scrub follows each start, because a power loss can damage files. The node's tasks start before it.
 const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(120);
-const SCRUB_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+const SCRUB_INTERVAL: Duration = Duration::from_hours(6);
 
 /// The directories of the system's containerd, and of the one that Docker starts below its own directory.
 const CONTAINERD_ROOTS: [&str; 2] = ["/var/lib/containerd", "containerd/daemon"];
@@ -133,7 +135,7 @@ impl Images {
         let _turn = wanted.turn.lock().await;
         let tag = copy_tag(key);
 
-        if client.inspect_image(&tag).await.is_err() {
+        if inspect_image(client, &tag).await.is_err() {
             self.free_space(client).await;
             let copy = self.obtain(key, architecture).await?;
 
@@ -146,7 +148,7 @@ impl Images {
         }
 
         // An upload of an image that the node already had must not take it from the other namespaces.
-        let loaded = client.inspect_image(&tag).await.map_err(io::Error::other)?;
+        let loaded = inspect_image(client, &tag).await.map_err(io::Error::other)?;
         let names = [loaded.repo_tags, loaded.repo_digests].map(Option::unwrap_or_default).concat();
         let is_new = names.iter().all(|name| name.starts_with(BUILT_PREFIX));
         let id = loaded.id.unwrap_or_default();
@@ -202,7 +204,7 @@ impl Images {
         let mut known = 0;
         for other in self.in_store(|store| Ok(store.list())).await? {
             if other.key.name() == copy.image().key.name()
-                && let Ok(loaded) = client.inspect_image(&copy_tag(&other.key)).await
+                && let Ok(loaded) = inspect_image(client, &copy_tag(&other.key)).await
             {
                 let layers = loaded.root_fs.and_then(|root| root.layers).unwrap_or_default();
                 let shared =
@@ -244,7 +246,7 @@ impl Images {
         saved: &mut SavedImage,
     ) -> io::Result<()> {
         for listed in client.list_images(None::<ListImagesOptions>).await.map_err(io::Error::other)? {
-            let Ok(other) = client.inspect_image(&listed.id).await else { continue };
+            let Ok(other) = inspect_image(client, &listed.id).await else { continue };
             let layers = other.root_fs.clone().and_then(|root| root.layers).unwrap_or_default();
             let is_useful =
                 other.id != own.id && saved.missing_layers().any(|layer| layers.contains(&layer.to_string()));
@@ -271,7 +273,7 @@ impl Images {
         let mut parts = client
             .clone()
             .with_timeout(ARCHIVE_TIMEOUT)
-            .export_image(image.id.as_deref().unwrap_or_default())
+            .export_image(image.id.as_deref().unwrap_or_default(), None::<ExportImageOptions>)
             .boxed();
         while let Some(part) = parts.next().await {
             file.write_all(&part.map_err(io::Error::other)?).await?;
@@ -286,7 +288,7 @@ impl Images {
 async fn find_in_docker(client: &Docker, key: &ImageKey) -> io::Result<ImageInspect> {
     let original = key.local_id().unwrap_or_else(|| key.reference.clone());
     for name in [copy_tag(key), original] {
-        if let Ok(found) = client.inspect_image(&name).await {
+        if let Ok(found) = inspect_image(client, &name).await {
             return Ok(found);
         }
     }

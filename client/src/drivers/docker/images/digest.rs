@@ -5,7 +5,7 @@ use bollard::auth::DockerCredentials;
 use bollard::models::ImageInspect;
 use proto::model::ImageName;
 
-use super::{ImageError, Images, PullRequest, credentials};
+use super::{ImageError, Images, PullRequest, credentials, inspect_image};
 
 /// Returns the registry digests of a local image. There is none if the image was built or loaded locally, or
 /// pulled under another name.
@@ -23,7 +23,7 @@ impl Images {
     pub async fn digest(&self, client: &Docker, request: &PullRequest) -> Result<String, ImageError> {
         let name = &request.name;
         if !name.familiar().contains('/')
-            && let Ok(found) = client.inspect_image(&name.to_string()).await
+            && let Ok(found) = inspect_image(client, &name.to_string()).await
             && registry_digests(&found, name).is_empty()
         {
             return Err(ImageError::Rejected("the image was built locally, not pulled".into()));

@@ -15,6 +15,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bollard::Docker;
+use bollard::models::ImageInspect;
+use bollard::query_parameters::InspectImageOptions;
 pub use copies::{Peers, copy_tag};
 pub use digest::registry_digests;
 pub use error::ImageError;
@@ -31,7 +34,7 @@ use crate::node::disk_usage::DiskUsage;
 pub const PULL_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Default retention of unused images. A weekly job still finds its image.
-pub(crate) const IMAGE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(crate) const IMAGE_RETENTION: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -97,4 +100,12 @@ impl Images {
     pub async fn mark_used(&self, id: &str) {
         self.0.own_tags.mark_used(id, proto::time::now()).await;
     }
+}
+
+/// Inspects the local image with this name or ID, for the daemon's own platform.
+///
+/// # Errors
+/// Docker's error, which has status 404 if the image is missing.
+pub async fn inspect_image(client: &Docker, name: &str) -> Result<ImageInspect, bollard::errors::Error> {
+    client.inspect_image(name, None::<InspectImageOptions>).await
 }

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::progress::{Progress, PullTracker};
-use super::{ImageError, Images};
+use super::{ImageError, Images, inspect_image};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PullRequest {
@@ -131,7 +131,7 @@ impl Images {
     }
 
     async fn record_pull(&self, client: &Docker, name: &ImageName) {
-        let Ok(found) = client.inspect_image(&name.to_string()).await else { return };
+        let Ok(found) = inspect_image(client, &name.to_string()).await else { return };
         // Match Docker's listing, in which an image pulled by digest has no tag.
         let tag = name.tag.as_ref().filter(|_| name.digest.is_none());
         let tag = tag.map(|tag| format!("{}:{tag}", name.familiar()));

@@ -11,6 +11,7 @@ use client_core::retention::DiskSpace;
 use proto::time::Timestamp;
 
 use super::Images;
+use super::inspect_image;
 
 impl Images {
     /// Removes pulled images that have been unused for the retention period, or for a short time if the disk
@@ -42,7 +43,7 @@ impl Images {
 
     /// Removes an image and returns whether it is gone. Docker rejects this while a container uses it.
     async fn remove(&self, client: &Docker, id: &str) -> Result<bool, Error> {
-        let tags = match client.inspect_image(id).await {
+        let tags = match inspect_image(client, id).await {
             Ok(found) => found.repo_tags.unwrap_or_default(),
             Err(error) => return status_code(error).map(|_| false),
         };

@@ -152,7 +152,7 @@ groups:
     let volume = |source, read_only| Volume { read_only, ..Volume::new(source) };
     assert_eq!(group.volumes["data"], volume(VolumeSource::Host("pgdata".into()), true));
     assert_eq!(group.volumes["cache"], volume(VolumeSource::Path("/var/cache/x".into()), false));
-    assert_eq!(group.max_run, Some(Duration::from_secs(3600)));
+    assert_eq!(group.max_run, Some(Duration::from_hours(1)));
     let lifecycles = ["after", "before", "beside", "same", "t"].map(|name| group.tasks[name].lifecycle);
     let (before, beside) = (Lifecycle::Prestart { sidecar: false }, Lifecycle::Poststart { sidecar: true });
     assert_eq!(lifecycles, [Lifecycle::Poststop, before, beside, Lifecycle::Main, Lifecycle::Main]);
@@ -310,7 +310,7 @@ fn explicit_defaults_are_accepted() {
 fn default_max_delay_is_at_least_delay() {
     let group = &job("name: a\ncommand: b\nrestart: {delay: 2m}\nreschedule: {delay: 1h}\n").groups["a"];
     assert_eq!(group.restart.max_delay, Duration::from_secs(120));
-    assert_eq!(group.reschedule.max_delay, Duration::from_secs(3600));
+    assert_eq!(group.reschedule.max_delay, Duration::from_hours(1));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use proto::time::Timestamp;
 use serde_json::{Value, json};
 
 /// How long Alertmanager keeps an alert that is not sent again. Must exceed the interval between reminders.
-const ALERT_TTL: Duration = Duration::from_secs(8 * 24 * 3600);
+const ALERT_TTL: Duration = Duration::from_hours(8 * 24);
 /// How long Alertmanager keeps a test alert.
 const TEST_ALERT_TTL: Duration = Duration::from_secs(60);
 

@@ -24,11 +24,11 @@ const ALERT_BYTES_PER_DECISION: usize = COMMAND_BYTES_MAX / 2;
 /// How long a subject must stay healthy before its alert resolves, indexed by the number of its recently
 /// resolved alerts. The growing delay limits a flapping job to a few messages per day.
 const RESOLVE_DELAYS: [Duration; 3] =
-    [Duration::from_secs(60), Duration::from_secs(600), Duration::from_secs(3600)];
+    [Duration::from_secs(60), Duration::from_secs(600), Duration::from_hours(1)];
 /// The period in which resolved alerts count toward `RESOLVE_DELAYS`.
-const FLAP_WINDOW: Duration = Duration::from_secs(24 * 3600);
+const FLAP_WINDOW: Duration = Duration::from_hours(24);
 /// How long reminders are sent for a final failure.
-const FINAL_REMINDER_PERIOD: Duration = Duration::from_secs(24 * 3600);
+const FINAL_REMINDER_PERIOD: Duration = Duration::from_hours(24);
 /// How long a subject other than a job, or a job after a successful run, must stay healthy before its alert resolves,
 /// unless it is flapping.
 const NON_JOB_RESOLVE_DELAY: Duration = Duration::from_secs(2);

@@ -5,7 +5,7 @@ use proto::model::access::Role;
 use super::*;
 use crate::state::TokenSpec;
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 fn spec(name: &str, ttl: Duration) -> TokenSpec {
     TokenSpec { name: name.into(), role: Role::Viewer, scopes: Vec::new(), ttl: Some(ttl) }

@@ -51,8 +51,8 @@ pub fn plan_rebalance<'s>(
         let from =
             unit.count_by_node().into_keys().find(|from| search.better_node(&unit, *from, true).is_some())?;
         let alloc = *unit.copies.iter().flatten().find(|alloc| alloc.node == from)?;
-        Some((alloc, unit.obstacle?))
-            .filter(|_| !state.jobs.get(&alloc.job).is_some_and(|it| it.rebalance.is_active()))
+        let is_rebalancing = state.jobs.get(&alloc.job).is_some_and(|it| it.rebalance.is_active());
+        (!is_rebalancing).then_some((alloc, unit.obstacle?))
     });
     RebalancePlan { left: left.collect(), moves: units.iter().flat_map(Unit::moves).collect() }
 }

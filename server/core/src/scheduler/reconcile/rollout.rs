@@ -352,7 +352,7 @@ impl<'a> GroupView<'a> {
             || (stage == Stage::Beside && self.group.update.order.is_none() && self.leaving.is_empty());
         let target = self.record.rebalance.target_of(old.id).filter(|_| cause == RolloutReason::Rebalance);
         let slot = SlotRequest {
-            fallback: Some(version.version).filter(|_| version.version != self.record.current().version),
+            fallback: (version.version != self.record.current().version).then_some(version.version),
             avoid: halt.map(|halt| halt.node),
             only: target.or(self.group.kind.is_per_node().then_some(old.node)),
             replaces: Some(Replace { old: old.id, replacement, may_stop_first }),

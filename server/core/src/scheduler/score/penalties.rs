@@ -13,7 +13,7 @@ use crate::scheduler::filter::Request;
 use crate::state::{Alloc, LinkFault, State};
 
 /// How long a failure counts. Afterward the node is used again, so that the group does not stay unbalanced.
-pub(in crate::scheduler) const MEMORY: Duration = Duration::from_secs(3600);
+pub(in crate::scheduler) const MEMORY: Duration = Duration::from_hours(1);
 
 /// The penalty of each node with a start failure. The node that was tried longest ago has the lowest one, so
 /// that retries go through all nodes in turn.

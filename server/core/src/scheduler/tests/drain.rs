@@ -12,7 +12,7 @@ use crate::scheduler::simulate_loss;
 use crate::state::{DrainStep, Kind, Outcome};
 use crate::testing::{CLUSTER_EPOCH, World, batch, job, node_identity, system};
 
-const HOUR: Option<Duration> = Some(Duration::from_secs(3600));
+const HOUR: Option<Duration> = Some(Duration::from_hours(1));
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Creates a world in which the job is running and healthy.

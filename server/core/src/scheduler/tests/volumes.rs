@@ -254,7 +254,7 @@ fn bound_allocation_drains_last_and_returns_after_uncordon() {
         world.settle_healthy();
     }
     let original_node = db_node(&world).expect("it runs");
-    world.drain(0, Some(Duration::from_secs(3600)));
+    world.drain(0, Some(Duration::from_hours(1)));
     let is_here =
         |world: &World, name: &str| world.allocs_on(0).iter().any(|(alloc, _)| alloc.starts_with(name));
     let mut steps = 0;
@@ -294,7 +294,7 @@ fn bound_allocation_drains_last_and_returns_after_uncordon() {
 #[test]
 fn waiting_job_is_reevaluated_when_its_drained_node_goes_down() {
     let mut world = running(db(1));
-    world.drain(0, Some(Duration::from_secs(3600)));
+    world.drain(0, Some(Duration::from_hours(1)));
     for _ in 0..5 {
         world.settle_healthy();
     }

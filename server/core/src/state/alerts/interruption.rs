@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{Alloc, NodeRecord, State};
 
 /// Interruptions that are less than this apart count as a loop, and reports of an older one are ignored.
-const LOOP_GAP: Duration = Duration::from_secs(15 * 60);
+const LOOP_GAP: Duration = Duration::from_mins(15);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interruption {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::{Alloc, State};
 
 /// A series of kills ends after this time without a further one.
-const QUIET_PERIOD: Duration = Duration::from_secs(10 * 60);
+const QUIET_PERIOD: Duration = Duration::from_mins(10);
 
 /// The OOM kills in one task of a group that had the same circumstances and followed each other closely.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

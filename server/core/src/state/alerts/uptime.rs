@@ -6,13 +6,13 @@ use proto::model::{Health, HealthInterval};
 use proto::time::{Timestamp, millis};
 
 /// Retention time of a job's health history.
-const HEALTH_RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
+const HEALTH_RETENTION: Duration = Duration::from_hours(90 * 24);
 /// Maximum number of intervals in a job's health history.
 const HEALTH_INTERVALS: usize = 200;
 
 /// An interruption shorter than this is merged into the surrounding interval. Examples are a brief recovery
 /// in a crash loop and a quick deployment.
-const MERGE_WINDOW: Duration = Duration::from_secs(10 * 60);
+const MERGE_WINDOW: Duration = Duration::from_mins(10);
 
 /// Returns the history with `next` appended, merging short interruptions and dropping expired intervals. The
 /// history is unchanged if the health is the same as before.

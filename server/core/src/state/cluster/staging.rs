@@ -17,7 +17,7 @@ use crate::state::Rejection;
 pub const RESTORE_BYTES_MAX: u64 = 1 << 30;
 
 /// How long an upload is kept after its last chunk arrived. Clients retry within seconds.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+pub const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Staging {

@@ -19,7 +19,7 @@ use crate::state::{Changes, State};
 const MAX_CLUSTER_EVENTS: usize = 1000;
 
 /// How long an important event is retained after newer events have displaced it.
-const IMPORTANT_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
+const IMPORTANT_RETENTION: Duration = Duration::from_hours(30 * 24);
 /// The most such events of one subject.
 const MAX_IMPORTANT: usize = 1000;
 /// Of the events with the same kind and reason, this many are retained per [`REPEAT_PERIOD`]. A crash loop would
@@ -219,10 +219,7 @@ pub fn list_some(names: &[impl Borrow<str>], max: usize) -> String {
 /// Returns at most the last `ALERT_TAIL_BYTES` of task output, starting at a line boundary if possible.
 pub(crate) fn truncate_tail(tail: &str) -> &str {
     let tail = tail.trim_end();
-    let mut from = tail.len().saturating_sub(proto::model::ALERT_TAIL_BYTES);
-    while !tail.is_char_boundary(from) {
-        from += 1;
-    }
+    let from = tail.ceil_char_boundary(tail.len().saturating_sub(proto::model::ALERT_TAIL_BYTES));
     let cut = &tail[from..];
     if from == 0 { cut } else { cut.split_once('\n').map_or(cut, |(_, rest)| rest) }
 }

@@ -20,7 +20,7 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// hour, so this leaves one for a retry by the user.
 const BACKOFF_MINUTES: [u64; 9] = [1, 5, 15, 45, 60, 60, 60, 120, 180];
 /// The longest rate limit of Let's Encrypt lasts a week.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(7 * 86_400);
+const MAX_RETRY_AFTER: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -172,7 +172,7 @@ impl CertificateRecord {
     pub(in crate::state) fn fail(&mut self, message: String, retry_after: Duration, now: Timestamp) {
         let earlier = self.failure.as_ref().map_or(0, |failure| failure.count);
         let minutes = BACKOFF_MINUTES[(earlier as usize).min(BACKOFF_MINUTES.len() - 1)];
-        let backoff = Duration::from_secs(minutes * 60);
+        let backoff = Duration::from_mins(minutes);
 
         self.failure = Some(OrderFailure {
             message,

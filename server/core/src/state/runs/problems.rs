@@ -11,7 +11,7 @@ use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// A problem that repeats after a longer pause is a new cause, and is notified even if the alert is acknowledged.
-const NEW_CAUSE_AFTER: Duration = Duration::from_secs(90 * 60);
+const NEW_CAUSE_AFTER: Duration = Duration::from_mins(90);
 
 /// The latest problem of each alert kind. Runs that are separate work have a problem of their own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -119,7 +119,7 @@ fn with_timestamps(piece: &LogChunk) -> Bytes {
 }
 
 fn streamed(content_type: &'static str, stream: impl Stream<Item = Bytes> + Send + 'static) -> Response {
-    let body = Body::from_stream(stream.map(Ok::<_, std::convert::Infallible>));
+    let body = Body::from_stream(stream.map(Ok::<_, !>));
     ([(header::CONTENT_TYPE, content_type), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")], body)
         .into_response()
 }

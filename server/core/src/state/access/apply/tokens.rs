@@ -145,7 +145,7 @@ mod tests {
     use crate::state::Kind;
     use crate::testing::World;
 
-    const DAY: Duration = Duration::from_secs(24 * 3600);
+    const DAY: Duration = Duration::from_hours(24);
 
     fn create(world: &mut World, name: &str, secret: usize, ttl: Option<Duration>) -> bool {
         let spec = TokenSpec { name: name.into(), role: Role::Viewer, scopes: Vec::new(), ttl };

@@ -4,7 +4,7 @@ use super::*;
 use crate::state::{Authority, Kind, Outcome};
 use crate::testing::{World, node_identity};
 
-const HOUR: Duration = Duration::from_secs(3600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Returns the message of the rejection, or `ok`.
 fn apply(world: &mut World, kind: Kind) -> String {

@@ -43,7 +43,7 @@ fn older_command_does_not_move_the_time_back() {
 fn retry_after_clock_jump_returns_cached_outcome() {
     let mut world = World::new(1);
     let mut put = |days: u64| {
-        let now = world.state.now.plus(Duration::from_secs(days * 24 * 3600));
+        let now = world.state.now.plus(Duration::from_hours(days * 24));
         let kind = Kind::PutJob {
             job: Box::new(job("web", 1)),
             expected: Some(JobVersion(0)),
@@ -82,7 +82,7 @@ fn serving() -> World {
 
 #[test]
 fn timers_keep_their_remaining_time_across_steps_and_snapshots() {
-    let (mut world, hour) = (serving(), Duration::from_secs(3600));
+    let (mut world, hour) = (serving(), Duration::from_hours(1));
     world.drain(0, Some(hour));
     let until = Some(world.state.now.plus(hour));
     let mute = crate::state::AlertChange::Mute { subject: proto::model::AlertSubject::All, until, by: None };

@@ -16,7 +16,7 @@ use crate::state::Rejection;
 
 /// Default time after which an unreachable server is removed. It is longer than a weekend, so that a repaired
 /// server can rejoin.
-const DEAD_SERVER_TIMEOUT: Duration = Duration::from_secs(72 * 3600);
+const DEAD_SERVER_TIMEOUT: Duration = Duration::from_hours(72);
 /// With a shorter lease, a busy machine would be declared lost.
 const NODE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Minimum number of heartbeats per lease, so that two may be lost or late.
@@ -73,14 +73,14 @@ impl Default for Settings {
             node_timeout: Duration::from_secs(4),
             events_per_subject: 200,
             alloc_history_limit: 100,
-            alloc_gc_threshold: Duration::from_secs(24 * 3600),
+            alloc_gc_threshold: Duration::from_hours(24),
             job_history_limit: 10,
             placement: Strategy::Spread,
             preemption: false,
             mass_loss_threshold: 34,
             reschedule_pause: Duration::from_secs(60),
             lost_run_timeout: Duration::from_secs(600),
-            maintenance_timeout: Duration::from_secs(30 * 60),
+            maintenance_timeout: Duration::from_mins(30),
             dead_server_timeout: DEAD_SERVER_TIMEOUT,
             public_url: String::new(),
             service_range: DEFAULT_RANGE,

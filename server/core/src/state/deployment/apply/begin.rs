@@ -43,7 +43,7 @@ impl State {
         let is_restart = origin == Origin::Rollback
             || is_same_spec(&base.job, &next.job)
             || (origin == Origin::RevokedSecret && is_same_program(&base.job, &next.job));
-        let fallback = Some(base).filter(|_| !is_restart);
+        let fallback = (!is_restart).then_some(base);
         deployment.has_written_data =
             !is_same_spec(&base.job, &previous.job) && self.has_written_data(record);
         let services = || next.job.groups.iter().filter(|(_, spec)| !spec.kind.is_batch());

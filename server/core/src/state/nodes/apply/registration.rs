@@ -60,7 +60,9 @@ impl State {
                 self.observe(id, generation, status, changes);
             } else if !status.state.is_terminal() {
                 let is_removed = self.has_removed(cluster_epoch, status.id);
-                unknown_ids.extend(Some(status.id).filter(|_| !is_removed));
+                if !is_removed {
+                    unknown_ids.push(status.id);
+                }
                 self.add_orphan(id, status, resources, is_removed, earlier.as_deref(), changes);
             }
         }
