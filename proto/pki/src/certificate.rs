@@ -81,7 +81,7 @@ fn exactly_one<T>(mut found: impl Iterator<Item = T>) -> Result<T, CertificateIn
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, KeyPair, SanType};
+    use rcgen::{CertificateParams, SanType};
 
     use super::*;
     use crate::member::Role;
@@ -90,7 +90,7 @@ mod tests {
     fn with_names(names: &[SanType]) -> Vec<u8> {
         let mut params = CertificateParams::default();
         params.subject_alt_names = names.to_vec();
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec()
+        params.self_signed(&crate::generate_key().unwrap()).unwrap().der().to_vec()
     }
 
     fn dns(text: &str) -> SanType {

@@ -28,3 +28,9 @@ pub use certificate::CertificateInfo;
 pub use identity::{Identity, PendingIdentity};
 pub use join_token::JoinToken;
 pub use member::{Member, Role};
+
+/// Generates an ECDSA P-256 key, the only kind that the CA certifies. The algorithm is named because rcgen's default
+/// differs between releases.
+fn generate_key() -> Result<rcgen::KeyPair, rcgen::Error> {
+    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}

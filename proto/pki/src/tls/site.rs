@@ -155,7 +155,7 @@ impl BackendTls {
 /// # Errors
 /// If the system has no randomness.
 pub fn generate_key() -> Result<String, rcgen::Error> {
-    Ok(rcgen::KeyPair::generate()?.serialize_pem())
+    Ok(crate::generate_key()?.serialize_pem())
 }
 
 /// Returns a certificate signing request for a host, in DER.
