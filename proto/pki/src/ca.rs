@@ -57,7 +57,7 @@ impl Ca {
     /// Creates a self-signed CA. `cluster` becomes part of its common name. The CA never expires, because
     /// its creator's clock may be wrong and every client stores its certificate.
     pub fn create(cluster: &str) -> Result<Self, Error> {
-        let key = crate::generate_key().map_err(Error::Generate)?;
+        let key = crate::crypto::generate_key().map_err(Error::Generate)?;
         // The subject must differ from every member's, or TLS libraries treat the member's certificate as
         // self-signed.
         let mut params = params(&format!("minijob CA {cluster}"), rcgen::date_time_ymd(9999, 12, 31));
@@ -237,7 +237,7 @@ mod tests {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.subject_alt_names = vec![SanType::DnsName("s1.server.minijob".try_into().unwrap())];
-        let request = params.serialize_request(&crate::generate_key().unwrap()).unwrap();
+        let request = params.serialize_request(&crate::crypto::generate_key().unwrap()).unwrap();
         let agent = member(Role::Agent, "a1", 5);
         let issued = ca.issue(request.der(), &agent, &["10.0.0.1".into()], NOW).unwrap();
         assert_eq!(certificate::read(&issued).unwrap().member, agent);

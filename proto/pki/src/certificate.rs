@@ -90,7 +90,7 @@ mod tests {
     fn with_names(names: &[SanType]) -> Vec<u8> {
         let mut params = CertificateParams::default();
         params.subject_alt_names = names.to_vec();
-        params.self_signed(&crate::generate_key().unwrap()).unwrap().der().to_vec()
+        params.self_signed(&crate::crypto::generate_key().unwrap()).unwrap().der().to_vec()
     }
 
     fn dns(text: &str) -> SanType {

@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 
 use crate::certificate::{self, CertificateInfo, CertificateInfoError};
-use crate::tls::PROVIDER;
+use crate::crypto::PROVIDER;
 
 /// A new private key without a certificate.
 pub struct PendingIdentity {
@@ -44,7 +44,7 @@ pub enum Error {
 impl PendingIdentity {
     /// Generates a P-256 key and a signing request for it.
     pub fn new() -> Result<Self, Error> {
-        Self::with_key(crate::generate_key().map_err(Error::Generate)?)
+        Self::with_key(crate::crypto::generate_key().map_err(Error::Generate)?)
     }
 
     /// Creates a signing request for the key of an existing identity.
@@ -128,7 +128,7 @@ impl Identity {
     /// If the system has no randomness.
     pub fn delegated_pem(&self) -> Result<String, Error> {
         let own = KeyPair::try_from(self.key.as_slice()).map_err(Error::Generate)?;
-        let key = crate::generate_key().map_err(Error::Generate)?;
+        let key = crate::crypto::generate_key().map_err(Error::Generate)?;
         let issuer = rcgen::Issuer::new(CertificateParams::default(), own);
         let delegation = CertificateParams::default().signed_by(&key, &issuer).map_err(Error::Generate)?;
 

@@ -8,6 +8,7 @@
 
 pub mod ca;
 pub mod certificate;
+mod crypto;
 pub mod enroll;
 pub mod enroll_client;
 pub mod files;
@@ -28,9 +29,3 @@ pub use certificate::CertificateInfo;
 pub use identity::{Identity, PendingIdentity};
 pub use join_token::JoinToken;
 pub use member::{Member, Role};
-
-/// Generates an ECDSA P-256 key, the only kind that the CA certifies. The algorithm is named because rcgen's default
-/// differs between releases.
-fn generate_key() -> Result<rcgen::KeyPair, rcgen::Error> {
-    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
-}

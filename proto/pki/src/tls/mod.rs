@@ -17,7 +17,6 @@ mod trust;
 mod verifier;
 
 use std::io;
-use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 pub use accept::{AcceptError, Acceptor, Peer};
@@ -29,7 +28,6 @@ pub use foreign::is_unknown_ca;
 pub use keyed::{KEYS_MAX, KeyConnector, Keys};
 pub use operator::{OperatorCertificate, OperatorCertificateError};
 pub use peers::{PeerId, PeerStream, PeerTls};
-use rustls::crypto::{CryptoProvider, ring};
 /// Accepts the connections of [`site::Sites`].
 pub use tokio_rustls::TlsAcceptor;
 pub use tokio_rustls::client::TlsStream;
@@ -38,14 +36,10 @@ pub use tokio_rustls::server::TlsStream as Accepted;
 pub use trust::{Trust, TrustError};
 pub use verifier::{ExpectedServer, VerifyError};
 
+use crate::crypto::PROVIDER;
+
 /// Timeout for connecting plus the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The crypto provider. Passed to every configuration explicitly, so that the process-wide default has no
-/// effect.
-#[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc-rs doubles the build time")]
-pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(ring::default_provider()));
 
 /// The TLS exporter label for [`crate::proof`]. It differs from the label of RFC 9266, which other programs
 /// may use.

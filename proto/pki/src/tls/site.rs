@@ -155,7 +155,7 @@ impl BackendTls {
 /// # Errors
 /// If the system has no randomness.
 pub fn generate_key() -> Result<String, rcgen::Error> {
-    Ok(crate::generate_key()?.serialize_pem())
+    Ok(crate::crypto::generate_key()?.serialize_pem())
 }
 
 /// Returns a certificate signing request for a host, in DER.
