@@ -102,7 +102,7 @@ impl Download {
         for (name, value) in headers {
             let invalid =
                 |_| FailureKind::Job.with(format!("the header `{name}` contains a control character"));
-            request = request.header(name, HeaderValue::from_str(value).map_err(invalid)?);
+            request = request.header(name, HeaderValue::from_bytes(value.as_bytes()).map_err(invalid)?);
         }
         request.send().await.map_err(|error| lookup_failure.unwrap_or_else(|| describe(error)))
     }

@@ -35,6 +35,22 @@ fn email_is_delivered_with_tls_and_login() {
     assert!(mail.contains("ops@example.com") && mail.contains("Message-ID: <"), "{mail}");
 }
 
+/// Receivers such as ntfy take the title of a notification from a header.
+#[test]
+fn webhook_header_can_contain_utf8() {
+    let (cluster, hook) = (Cluster::start(0), Webhook::start());
+    let file =
+        json!({"channels": {"ntfy": {"webhook": {"url": hook.url("/"), "headers": {"Title": "Störung"}}}}});
+    std::fs::write(cluster.dir().join("alerts.yml"), file.to_string()).expect("writable");
+    let applied = cluster.run(&["alert", "apply", "alerts.yml"]);
+    assert_eq!(applied.code, 0, "{applied:?}");
+
+    let delivered = cluster.run(&["alert", "test", "ntfy"]);
+
+    assert_eq!(delivered.code, 0, "{delivered:?}");
+    assert_eq!(hook.requests()[0].headers["title"], "Störung");
+}
+
 /// Uses a real Alertmanager, which forwards the resolution to a webhook.
 #[test]
 fn alertmanager_receives_firing_and_resolved_alerts() {

@@ -42,7 +42,8 @@ where
         request = request.header(*name, *value);
     }
     for (name, value) in &probe.headers {
-        request = request.header(name, value);
+        // As a string, the value could only be ASCII.
+        request = request.header(name, value.as_bytes());
     }
     let request = request.body(probe.body.clone()).map_err(|error| format!("invalid request: {error}"))?;
     let http_error = |error: hyper::Error| format!("HTTP request failed: {error}");

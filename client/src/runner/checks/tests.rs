@@ -45,7 +45,7 @@ async fn server(response: &'static str) -> (u16, tokio::sync::watch::Receiver<St
 #[tokio::test]
 async fn http_check_passes_on_success_status() {
     let (port, request) = server("HTTP/1.1 204 No Content\r\n\r\n").await;
-    let headers = [("host".to_owned(), "shop.example".to_owned())].into();
+    let headers = [("host".into(), "shop.example".into()), ("x-city".into(), "Zürich".into())].into();
     let probe =
         HttpProbe { method: "POST".into(), headers, body: "deep".into(), ..HttpProbe::get("/health?x=1") };
     assert_eq!(run_check(Probe::Http(probe), port).await, CheckOutcome::Passed);
@@ -55,6 +55,7 @@ async fn http_check_passes_on_success_status() {
         "{request}"
     );
     assert!(request.contains("host: shop.example\r\n") && !request.contains("127.0.0.1"), "{request}");
+    assert!(request.contains("x-city: Zürich\r\n"), "{request}");
 }
 
 #[tokio::test]

@@ -126,7 +126,8 @@ pub(super) async fn webhook(hook: &Webhook, delivery: Delivery<'_>) -> Result<St
             request = request.header(header::CONTENT_TYPE, kind);
         }
         for (name, text) in &hook.headers {
-            request = request.header(name, text);
+            // As a string, the value could only be ASCII.
+            request = request.header(name, text.as_bytes());
         }
         if let Some(key) = key {
             let signature: String =

@@ -158,12 +158,11 @@ async fn settle() {
 }
 
 async fn read_header(stream: &mut (impl AsyncRead + Unpin)) -> String {
-    let mut header = String::new();
-    while !header.ends_with("\r\n\r\n") {
-        let byte = timeout(WAIT_LIMIT, stream.read_u8()).await.unwrap().unwrap();
-        header.push(char::from(byte));
+    let mut header = Vec::new();
+    while !header.ends_with(b"\r\n\r\n") {
+        header.push(timeout(WAIT_LIMIT, stream.read_u8()).await.unwrap().unwrap());
     }
-    header
+    String::from_utf8_lossy(&header).into_owned()
 }
 
 async fn read_until_closed(stream: &mut DuplexStream) -> String {

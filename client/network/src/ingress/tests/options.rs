@@ -144,6 +144,7 @@ async fn redirect_rule_answers_only_the_urls_that_it_changes() {
 
     for (first_line, status, location) in [
         ("GET /old/a?b", "301", "http://shop.example/new/a?b"),
+        ("GET /old/a?ü", "301", "http://shop.example/new/a?ü"),
         ("POST /old/a", "308", "http://shop.example/new/a"),
         ("GET /", "302", "https://a.example/"),
     ] {

@@ -65,7 +65,7 @@ async fn the_cookie_alone_only_reads_pages() {
         );
     }
     let mut headers = http::HeaderMap::new();
-    headers.insert("cookie", cookie.strip_prefix("Cookie: ").unwrap().parse().unwrap());
+    headers.insert("cookie", cookie.strip_prefix("Cookie: ").unwrap().as_bytes().try_into().unwrap());
     let elsewhere = tempfile::tempdir().unwrap();
     assert!(Session::find(&Logins::new(None, rig.dir.path()), &headers).is_some(), "after a restart");
     assert!(Session::find(&Logins::new(None, elsewhere.path()), &headers).is_none(), "in another cluster");
