@@ -13,7 +13,7 @@ use std::sync::{Arc, LazyLock};
 
 pub use attributes::{NodeAttributes, Path};
 use cel::parser::Parser;
-use cel::{Context, Env, IdedExpr, Value};
+use cel::{Context, Env, IdedExpr, ParseErrors, Value};
 use proto::model::{NodeIdentity, Placement};
 use proto::panic::contain;
 use references::References;
@@ -23,7 +23,20 @@ const EXPRESSION_BYTES: usize = 1024;
 /// Maximum nesting of brackets. In the dev profile the parser needs 170 KiB of stack per level, and a thread has 2 MiB.
 const MAX_NESTING: u16 = 8;
 /// Maximum depth of the syntax tree. In the dev profile evaluation needs 40 KiB of stack per level.
-const MAX_DEPTH: usize = 24;
+const MAX_DEPTH: u16 = 24;
+
+/// Parses with separate limits for brackets and for chains of operators, although the parser has one setting for both.
+fn parse_tree(text: &str) -> Result<IdedExpr, ParseErrors> {
+    let parse = |limit| Parser::new().max_recursion_depth(limit).parse(text);
+
+    // The message for too many brackets starts with "Syntax error" instead.
+    let is_long_chain =
+        |failed: &ParseErrors| failed.errors.iter().all(|error| error.msg.starts_with("Recursion limit"));
+    match parse(MAX_NESTING) {
+        Err(failed) if is_long_chain(&failed) => parse(MAX_DEPTH),
+        parsed => parsed,
+    }
+}
 
 /// A checked expression.
 #[derive(Debug)]
@@ -68,8 +81,7 @@ impl Expr {
     }
 
     fn compile(text: &str) -> Result<Self, ExprError> {
-        let parser = Parser::new().max_recursion_depth(MAX_NESTING);
-        let tree = parser.parse(text).map_err(|errors| check::syntax(text, &errors))?;
+        let tree = parse_tree(text).map_err(|errors| check::syntax(text, &errors))?;
         check::depth(&tree)?;
         let mut references = References::default();
         references.visit(&tree)?;

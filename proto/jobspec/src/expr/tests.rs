@@ -169,7 +169,14 @@ fn nesting_is_limited() {
     for text in [calls(8), sum(22), "true&&".repeat(150) + "true"] {
         assert!(is_match(&text, &in_rack()), "{text}");
     }
-    for text in [calls(9), calls(200), sum(23), sum(500), format!("{{1: {}}}[1]", sum(490))] {
+    for text in [
+        calls(9),
+        calls(200),
+        "1+".repeat(12) + &calls(9),
+        sum(23),
+        sum(500),
+        format!("{{1: {}}}[1]", sum(490)),
+    ] {
         assert_eq!(Expr::parse(&text).expect_err(&text).message, "the expression is nested too deeply");
     }
 }

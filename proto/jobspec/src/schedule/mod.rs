@@ -9,7 +9,7 @@ mod tests;
 use std::time::Duration;
 
 use croner::parser::CronParser;
-use croner::{CronComponent, CronPattern, Weekday};
+use croner::{CronPattern, Weekday};
 use jiff::SignedDuration;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
@@ -145,9 +145,6 @@ fn in_words(mut pattern: CronPattern) -> String {
     if let Some(first) = words.get_mut(..1) {
         first.make_ascii_lowercase();
     }
-    if pattern.as_str().contains("LW") {
-        words = words.replace("the last day", "the last weekday");
-    }
     let is_daily =
         pattern.is_dom_wildcard() && pattern.is_dow_wildcard() && pattern.months.values().len() == 12;
     if is_daily && !words.contains("every") { words + " every day" } else { words }
@@ -189,8 +186,9 @@ fn parse(text: &str) -> Result<CronPattern, ScheduleError> {
     let fields: Vec<&str> = lower.split_whitespace().collect();
     // As in Vixie cron, a day must match both day fields if one of them starts with `*`, and otherwise either.
     let (text, needs_both_days) = match fields[..] {
-        ["@midnight"] => ("@daily", false),
-        ["@hourly" | "@daily" | "@weekly" | "@monthly" | "@yearly" | "@annually"] => (text, false),
+        ["@hourly" | "@daily" | "@midnight" | "@weekly" | "@monthly" | "@yearly" | "@annually"] => {
+            (text, false)
+        }
         ["@reboot", ..] => {
             let hint = "remove `schedule`: a service starts again after a reboot, and a `sysbatch` job runs once per node";
             return Err(refuse("does not name a time", hint));
@@ -252,9 +250,7 @@ struct Expression {
 
 impl Expression {
     fn new(text: &str, zone: &TimeZone) -> Result<Self, ScheduleError> {
-        let mut pattern = parse(text)?;
-        // The years take 5 KB and are never read.
-        pattern.years = CronComponent::default();
+        let pattern = parse(text)?;
         let expression = Self { hours: pattern.hours.values(), minutes: pattern.minutes.values(), pattern };
         let never = || {
             let message = format!("the cron expression {} never matches", quote(text));
