@@ -268,16 +268,14 @@ impl RouteHealth {
                 // has worked, and it has waited much longer than the route's slowest answer.
                 let is_overdue =
                     self.slowest.limit().is_some_and(|limit| latency >= limit.max(MIN_ABANDONED));
-                let has_failed = is_overdue && endpoint.has_worked;
-                if !has_failed {
-                    // The outcome is unknown, so the request stays out of the sample.
-                    return false;
-                }
-                has_failed
+                is_overdue && endpoint.has_worked
             }
         };
 
-        self.add_to_sample(visit, endpoint, has_failed, now);
+        // An abandoned request that has not failed has no known outcome.
+        if status.is_some() || has_failed {
+            self.add_to_sample(visit, endpoint, has_failed, now);
+        }
         has_failed
     }
 
