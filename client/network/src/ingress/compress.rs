@@ -60,12 +60,16 @@ pub(super) async fn apply(
     // The library is a middleware, so it gets a request to read and a service that has the response ready.
     let mut request = Request::new(());
     request.headers_mut().insert(header::ACCEPT_ENCODING, accepted);
+    let status = response.status();
     let mut response = Some(response);
     let backend =
         service_fn(move |_| std::future::ready(Ok::<_, !>(response.take().expect("there is one request"))));
 
     let compression = Compression::new(backend).quality(LEVEL).compress_when(SizeAbove::new(0));
     let Ok(mut response) = compression.oneshot(request).await;
+
+    // If the client accepts no available encoding, the library reports 406, although the backend has done the work.
+    *response.status_mut() = status;
     if response.headers().contains_key(header::CONTENT_ENCODING) {
         weaken_entity_tag(response.headers_mut());
     }

@@ -77,6 +77,7 @@ async fn only_text_is_compressed_and_only_for_a_client_that_accepts_it() {
         ("br, gzip", "Content-Type: text/html; charset=utf-8", true),
         ("gzip", "Content-Type: application/problem+json", true),
         ("gzip;q=0", "Content-Type: text/html", false),
+        ("br, identity;q=0", "Content-Type: text/html", false),
         ("gzip", "Content-Type: image/png", false),
         ("gzip", "Content-Type: text/event-stream", false),
         ("gzip", "Content-Type: text/html\r\nCache-Control: no-transform", false),
@@ -88,6 +89,7 @@ async fn only_text_is_compressed_and_only_for_a_client_that_accepts_it() {
 
         let marks = ["content-encoding: gzip", "etag: W/"].map(|mark| header.contains(mark));
         assert_eq!(marks, [is_compressed; 2], "{header}");
+        assert!(header.starts_with("HTTP/1.1 200 "), "{header}");
         let mut received = String::new();
         if is_compressed {
             flate2::read::GzDecoder::new(&without_chunks(&body)[..]).read_to_string(&mut received).unwrap();
