@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobspec::expr::{NodeAttributes, Path};
 use proptest::prelude::*;
 use proto::ids::{JobKey, JobVersion, NodeId};
-use proto::model::{Desired, Spread};
+use proto::model::{Desired, Spread, StopReason};
 use server_core::scheduler::{dependency_groups, schedule};
-use server_core::state::{Alloc, JobRecord, Outcome, State, read_snapshot, write_snapshot};
+use server_core::state::{Alloc, JobRecord, Outcome, Stage, State, read_snapshot, write_snapshot};
 
 use crate::generators::{NodeParams, jobs, key, nodes};
 use crate::history::{any_histories, cases, uncrowded_histories};
@@ -87,6 +87,13 @@ proptest! {
                     other.unplaced_slots(group) > before.state.jobs.get(&other.key).unwrap().unplaced_slots(group)
                 });
                 !(is_newly_short && record.current().deployment.is_gated())
+            });
+            // Preemption is decided last. If it stops the occupant that was chosen for a canary, another slot gets the canary.
+            again.items.retain(|item| {
+                let preempted = decision.plan.stops.iter().filter(|stop| stop.reason == StopReason::Preempted);
+                let mut victims = preempted.map(|stop| before.state.allocs.get(stop.alloc).unwrap());
+                let is_canary = item.replacement.is_some_and(|it| it.stage == Stage::Canary);
+                !(is_canary && victims.any(|victim| *victim.job == item.job && *victim.group == *item.group))
             });
             // A wait message may change because a port has a new holder, but no allocation moves.
             prop_assert_eq!((again.items, again.stops, again.updates), Default::default());
