@@ -122,6 +122,12 @@ is_healthy() {
   if echo "$status" | grep -E '^(aof_last_write|rdb_last_bgsave)_status:err'; then
     return 1
   fi
+
+  # Sentinel learns of replicas only from the primary, every 10 seconds. If the primary is lost first, it promotes none.
+  if [ "$(ask "$self" 26379 sentinel master main | sed -n '/^num-slaves$/{n;p;}')" = 0 ]; then
+    echo "Sentinel has not discovered a replica yet"
+    return 1
+  fi
   redis-cli -e -h "$self" -p 26379 sentinel ckquorum main
 }
 

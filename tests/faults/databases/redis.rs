@@ -24,7 +24,8 @@ struct Member {
 }
 
 impl Site {
-    fn start() -> Self {
+    /// Starts the cluster and the client, and writes the recipe without deploying it.
+    fn prepare() -> Self {
         let mut cluster = Cluster::for_names(4);
         cluster.start_docker(&[0, 1, 2, 3]);
         for host in &cluster.hosts {
@@ -46,7 +47,6 @@ impl Site {
 
         let site = Self { cluster, client };
         site.run("init redis-ha");
-        site.run("run redis-ha/redis.yml");
         site
     }
 
@@ -115,10 +115,38 @@ impl Site {
     }
 }
 
+/// A Sentinel that knows no replica cannot fail over. It first asks the primary within a second of the primary's
+/// start, and then only every 10 seconds.
+#[test]
+#[ignore = "one minute: tests/run --long databases"]
+fn redis_is_healthy_only_when_each_sentinel_knows_a_replica() {
+    let site = Site::prepare();
+
+    // The replicas get their password, and so appear on the primary, only after that first request.
+    let connect_late = r#"echo 'masterauth wrong' >>$file
+        { until [ "$(ask "$primary" 6379 ping)" = PONG ]; do sleep 0.1; done
+          sleep 1.5
+          ask 127.0.0.1 6379 config set masterauth "$REDISCLI_AUTH"; } &"#;
+    let path = site.cluster.shared_dir().join("redis-ha/member.sh");
+    let script = fs::read_to_string(&path).expect("readable");
+    let first_start = "echo 'replica-priority 0' >>$file";
+    assert!(script.contains(first_start), "{script}");
+    let delayed = format!("{first_start}\n[ $primary = $self ] || {{ {connect_late} }}");
+    fs::write(&path, script.replace(first_start, &delayed)).expect("writable");
+
+    site.run("run redis-ha/redis.yml");
+
+    for slot in 0..3 {
+        let known = site.client.run(&format!("redis-cli -h redis-{slot} -p 26379 sentinel replicas main"));
+        assert!(known.as_ref().is_ok_and(|list| list.contains(":6379")), "Sentinel {slot}: {known:?}");
+    }
+}
+
 #[test]
 #[ignore = "five minutes: tests/run --long databases"]
 fn redis_keeps_its_data_through_an_empty_primary_a_restart_and_a_lost_host() {
-    let site = Site::start();
+    let site = Site::prepare();
+    site.run("run redis-ha/redis.yml");
     let Site { cluster, client } = &site;
     assert_eq!(client.run("redis-cli -h redis set order 42").as_deref(), Ok("OK"));
     client.wait_for("redis-cli -h redis-replicas get order", Ok("42"));
