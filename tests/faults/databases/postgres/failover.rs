@@ -49,9 +49,13 @@ fn primary_returns_from_a_power_cut_as_an_identical_replica() {
         assert_eq!(stack.sql_on(member, "select sum(abalance) from pgbench_accounts").as_ref(), Ok(&total));
     }
 
-    // A member can be left with its own version of an archived segment of the old timeline.
+    // A member can be left with its own version of an archived segment of the old timeline. The oldest segment need not
+    // be in the archive: a replica that was cloned early has the incomplete last segment of the first timeline.
     let (primary, _) = stack.member("replication_role", "primary");
-    let leftover = "cd $PGDATA/pg_wal; file=$(ls ???????????????????????? | head -1)
+    let leftover = "cd $PGDATA; for file in $(cd pg_wal; ls ????????????????????????); do
+                      pgbackrest archive-get $file /tmp/segment && break
+                    done
+                    rm /tmp/segment; cd pg_wal
                     echo other | dd of=$file seek=32000 conv=notrunc; touch archive_status/$file.ready";
     stack.cluster.run_ok(&["exec", &primary, "--", "sh", "-ec", leftover]);
     stack.wait_until_archived();
