@@ -26,7 +26,11 @@ http {
   access_log log short;
   server {
     listen HTTP; listen 127.0.0.1:HTTPS ssl; ssl_certificate cert; ssl_certificate_key key; root .;
-    location /private/ { if ($http_authorization != "Bearer canary") { return 401; } return 302 http://localhost:HTTP/app.tar.gz; }
+    location /private/ {
+      if ($http_authorization != "Bearer canary") { return 401; }
+      if ($http_x_city != "Zürich") { return 400; }
+      return 302 http://localhost:HTTP/app.tar.gz;
+    }
     location /local { return 302 http://localhost:HTTP/app; }
     location /slow { limit_rate 3k; try_files /large =404; }
     location /flaky { try_files /up =503; }
@@ -114,7 +118,8 @@ fn program_is_downloaded_once_and_a_bad_artifact_stops_nothing() {
     };
     let public = nginx.artifact("127.0.0.1", "private/app.tar.gz", "app.tar.gz");
     let mut private = public.clone();
-    private["headers"] = json!({"Authorization": {"secret": "token", "prefix": "Bearer "}});
+    private["headers"] =
+        json!({"Authorization": {"secret": "token", "prefix": "Bearer "}, "X-City": "Zürich"});
     deploy(&cluster, &job(private.clone()), "");
     assert_eq!(nginx.log(), "127.0.0.1 /private/app.tar.gz 302 Bearer canary\nlocalhost /app.tar.gz 200 -\n");
     let running = || pids(&cluster.status("web").expect("job status"));
