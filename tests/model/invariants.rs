@@ -103,7 +103,7 @@ proptest! {
 
     #[test]
     fn distinct_allocations_never_share_a_value(history in uncrowded_histories()) {
-        history.play(|_, decision, after| {
+        history.play(|before, decision, after| {
             for placed in &decision.placements {
                 let record = after.state.jobs.get(&placed.job).unwrap();
                 let all = filled(&after.state);
@@ -112,7 +112,12 @@ proptest! {
                 let Some(path) = &record.spec_of(new).unwrap().placement.distinct else { continue };
                 let value = attribute(&after.state, placed.node, path);
                 prop_assert!(value.is_some(), "{} is on a node without {}", placed, path);
-                let others = group.iter().filter(|other| other.index != placed.index);
+                // A decision places the fallback version first. The current version follows, under its own rules.
+                let follows_without_the_rule = |other: &Alloc| {
+                    let is_later = before.state.allocs.get(other.id).is_none() && other.version > new.version;
+                    is_later && record.spec_of(other).unwrap().placement.distinct.as_ref() != Some(path)
+                };
+                let others = group.iter().filter(|other| other.index != placed.index && !follows_without_the_rule(other));
                 for other in others {
                     prop_assert!(attribute(&after.state, other.node, path) != value, "{} shares its value with {}", placed, other.name());
                 }
