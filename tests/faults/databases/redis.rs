@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 use faults::cluster::{Cluster, LONG_TIMEOUT};
+use faults::net::run;
 use faults::services::jobs::Driver;
 use faults::services::{Caller, copy_with_libraries};
+use nix::sys::signal::Signal;
 use serde_json::json;
+use support::process::signal;
 use support::wait::until;
 
 const IMAGE: &str = "redis:7.2-alpine";
@@ -70,6 +74,22 @@ impl Site {
                 host: text("node_name")[1..].parse().expect("a number"),
             })
         })
+    }
+
+    /// Returns the process ID of the member's Redis server.
+    fn server_pid(&self, member: &Member) -> u32 {
+        let docker = self.cluster.hosts[member.host].docker();
+        let get = |path: &str| docker.call(&format!("GET {path}"), &json!({})).expect("Docker answers");
+
+        let containers = get("/containers/json");
+        let mut containers = containers.as_array().expect("a list").iter();
+        let server = containers.find(|it| it["Command"] == "sh /member.sh server").expect("a server");
+        let id = server["Id"].as_str().expect("an ID");
+
+        // The container's first process is Docker's init.
+        let init = get(&format!("/containers/{id}/json"))["State"]["Pid"].to_string();
+        let child = run(Command::new("pgrep").args(["--oldest", "--parent", &init]), "");
+        child.trim().parse().expect("a process ID")
     }
 
     fn wait_healthy(&self) {
@@ -140,6 +160,38 @@ fn redis_is_healthy_only_when_each_sentinel_knows_a_replica() {
         let known = site.client.run(&format!("redis-cli -h redis-{slot} -p 26379 sentinel replicas main"));
         assert!(known.as_ref().is_ok_and(|list| list.contains(":6379")), "Sentinel {slot}: {known:?}");
     }
+}
+
+#[test]
+#[ignore = "two minutes: tests/run --long databases"]
+fn redis_keeps_its_data_through_a_killed_and_a_frozen_primary() {
+    let site = Site::prepare();
+    site.run("run redis-ha/redis.yml");
+    assert_eq!(site.client.run("redis-cli -h redis set order 42").as_deref(), Ok("OK"));
+
+    let killed = site.server_pid(&site.primary());
+    let (pause, lost) = site.write_during(|| signal(killed, Signal::SIGKILL));
+    println!("killed primary: writes paused for {pause} ms");
+    assert_eq!(lost, 0);
+    site.wait_healthy();
+
+    // Its connections stay open, and its check of the role hangs instead of failing.
+    let frozen = site.primary();
+    let pid = site.server_pid(&frozen);
+    let (pause, lost) = site.write_during(|| signal(pid, Signal::SIGSTOP));
+    println!("frozen primary: writes paused for {pause} ms");
+    assert_eq!(lost, 0);
+    assert_ne!(site.primary().name, frozen.name);
+
+    // The server resumes as a primary, until Sentinel makes it a replica. It must get no writes meanwhile.
+    let (_, lost) = site.write_during(|| {
+        signal(pid, Signal::SIGCONT);
+        let role = format!("redis-cli -h {} role | head -n 1", frozen.name.replace('.', "-"));
+        site.client.wait_for(&role, Ok("slave"));
+        site.wait_healthy();
+    });
+    assert_eq!(lost, 0);
+    site.assert_all_members_have_the_key();
 }
 
 #[test]
