@@ -1,8 +1,15 @@
 //! Kills single daemons or whole hosts.
 
 use nix::sys::signal::Signal;
+use serde_json::Value;
+use support::docker::DockerDaemon;
+use support::process::signal;
 
 use crate::cluster::Cluster;
+
+/// A link disappears by itself if its container has just exited.
+const DELETE_CONTAINER_LINKS: &str =
+    "for link in $(ip -brief link | grep -oE '^veth[^@ ]+'); do ip link del $link || true; done";
 
 impl Cluster {
     /// Kills only the server of a host.
@@ -43,6 +50,27 @@ impl Cluster {
         }
     }
 
+    /// Like [`Self::kill_host`], for hosts that run Docker and lose their power at once. Unlike a real power cut, this
+    /// keeps the page cache.
+    pub fn cut_power(&mut self, numbers: &[usize]) {
+        for number in numbers {
+            self.net.set_connected(*number, false);
+        }
+
+        for number in numbers {
+            // The containers have their own network namespaces, and so do not die with that of the host.
+            let docker = self.hosts[*number].docker();
+            let containers = container_pids(docker);
+            docker.kill();
+            self.kill_host(*number);
+
+            // A closed socket keeps its namespace while it retransmits. The next container gets the same IP and MAC
+            // addresses, so the bridge could send its packets to the dead one, which answers them with resets.
+            self.hosts[*number].netns.sh(DELETE_CONTAINER_LINKS);
+            containers.into_iter().for_each(|pid| signal(pid, Signal::SIGKILL));
+        }
+    }
+
     /// Reconnects a host and gives it a new boot ID and a fresh firewall, without starting any daemons.
     pub fn power_on(&mut self, number: usize) {
         let host = &self.hosts[number];
@@ -51,4 +79,16 @@ impl Cluster {
         host.apply_filter();
         self.net.set_connected(number, true);
     }
+}
+
+/// Returns the first process of each running container.
+fn container_pids(docker: &DockerDaemon) -> Vec<u32> {
+    let get = |path: &str| docker.call(&format!("GET /containers/{path}"), &Value::Null);
+    let pid = |container: &Value| {
+        let details = get(&format!("{}/json", container["Id"].as_str()?)).ok()?;
+        details["State"]["Pid"].as_u64().filter(|pid| *pid > 0).map(|pid| pid as u32)
+    };
+
+    let containers = get("json").expect("Docker answers");
+    containers.as_array().expect("a list").iter().filter_map(pid).collect()
 }

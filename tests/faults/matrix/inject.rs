@@ -47,7 +47,7 @@ pub(super) fn switch(cluster: &Cluster, part: Part, way: Way) -> Switch {
         Part::Requests => return of_api("hang", "errors"),
         Part::Check => return of_api("check-hang", "check-errors"),
         Part::Disk => return disk(way),
-        Part::Host => return host(tasks(cluster, &["web", "slow", "system", "db"])),
+        Part::Host => return host(),
         Part::Agent if is_dead => {
             return Box::new(|it, is_on| if is_on { it.kill_agent(VICTIM) } else { it.start_agent(VICTIM) });
         }
@@ -163,14 +163,10 @@ fn disk(way: Way) -> Switch {
     })
 }
 
-/// The containers have their own network namespaces, and so do not die with that of the host.
-fn host(containers: Vec<u32>) -> Switch {
-    Box::new(move |cluster, is_on| {
+fn host() -> Switch {
+    Box::new(|cluster, is_on| {
         if is_on {
-            cluster.net.set_connected(VICTIM, false);
-            cluster.hosts[VICTIM].docker().kill();
-            cluster.kill_host(VICTIM);
-            send(&containers, Signal::SIGKILL);
+            cluster.cut_power(&[VICTIM]);
         } else {
             cluster.power_on(VICTIM);
             cluster.hosts[VICTIM].docker().ensure_running();

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use faults::cluster::Cluster;
 use faults::host::PORT;
@@ -109,6 +110,39 @@ fn go_programs_resolve_names() {
             wait_for_key(caller, name);
         }
     }
+}
+
+/// Checks the simulation of a power cut, which must leave nothing of a container that still had an open connection.
+#[test]
+#[ignore = "one minute: tests/run --long faults"]
+fn download_after_a_power_cut_is_not_disturbed_by_the_previous_container() {
+    let mut cluster = Cluster::for_names(2);
+    cluster.start_docker(&[1]);
+    cluster.bootstrap();
+    let (source, container) = (cluster.caller(0), cluster.caller(1));
+    cluster.deploy(&[
+        source.job("source", Driver::Process, ""),
+        container.job("container", Driver::Container, ""),
+    ]);
+
+    let mut direct = container.start(&format!(
+        "(echo 'echo open'; sleep 1000) | busybox nc {} {}",
+        cluster.hosts[0].address(),
+        source.port
+    ));
+    assert_eq!(direct.line().as_deref(), Ok("open"));
+
+    // The killed container would retransmit after 13 seconds, and again after 26, which is during the download.
+    cluster.cut_power(&[1]);
+    std::thread::sleep(Duration::from_secs(15));
+    cluster.power_on(1);
+    cluster.hosts[1].docker().ensure_running();
+    cluster.start_agent(1);
+
+    let request = "timeout 20 sh -c \"while echo; do sleep 0.005; done\"; echo end; exit";
+    let download = format!("echo '{request}' | timeout 40 busybox nc source {} | tail -n 1", source.port);
+    container.wait_for("busybox nslookup source >/dev/null", Ok(""));
+    assert_eq!(container.run(&download).as_deref(), Ok("end"));
 }
 
 fn wait_for_key(caller: &Caller, name: &str) {

@@ -44,7 +44,7 @@ fn stack_stays_up() {
 
         eprintln!("round {round}: power cut of n{host}");
         let notified = stack.notifications().len();
-        stack.cut_power(&[host]);
+        stack.cluster.cut_power(&[host]);
         assert_serves_after_failover(&stack, round);
         // The alert of a node that fails repeatedly stays open, and is not sent again for each loss.
         let subject = format!("node n{host}");

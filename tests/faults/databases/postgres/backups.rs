@@ -48,7 +48,7 @@ fn host_that_was_down_during_a_restore_follows_the_restored_data() {
     stack.cluster.wait_job("db", "it is deployed", |status| status["deployment"]["status"] == "successful");
 
     let (_, host) = stack.member("name", "db.0");
-    stack.cut_power(&[host]);
+    stack.cluster.cut_power(&[host]);
     stack.cluster.wait_for_nodes(3);
     stack.primary_host();
 
@@ -155,7 +155,7 @@ fn single_server_loses_about_a_minute_with_its_host() {
     std::thread::sleep(std::time::Duration::from_secs(90));
 
     let lost_at = now();
-    stack.cut_power(&[stack.member("name", "db.0").1]);
+    stack.cluster.cut_power(&[stack.member("name", "db.0").1]);
     stack.cluster.wait_for_nodes(3);
     stack.ok("volume restore db --from postgres/restore.yml --yes --backup latest");
 

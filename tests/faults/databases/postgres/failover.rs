@@ -96,7 +96,7 @@ fn database_fails_over_without_servers_and_recovers_from_a_power_cut_of_all_host
     stack.wait_until_replicated();
     stack.assert_nothing_lost();
 
-    stack.cut_power(&MEMBER_HOSTS);
+    stack.cluster.cut_power(&MEMBER_HOSTS);
     for host in MEMBER_HOSTS {
         stack.boot(host);
     }
@@ -114,7 +114,7 @@ fn empty_members_replace_the_dead_host_of_slot_zero() {
     stack.ok("node uncordon n3");
     stack.start_writers();
 
-    stack.cut_power(&[stack.member("name", "db.0").1]);
+    stack.cluster.cut_power(&[stack.member("name", "db.0").1]);
     stack.cluster.wait_output(&["why", "db"], &["minijob volume release db.0"]);
     stack.cluster.wait_output(&["why", "db-etcd"], &["minijob volume release db-etcd."]);
     stack.ok("volume release db-etcd db");
@@ -122,7 +122,7 @@ fn empty_members_replace_the_dead_host_of_slot_zero() {
     assert_eq!(stack.member("name", "db.0").1, 3);
 
     // Another election succeeds only if both new members take part.
-    stack.cut_power(&[stack.primary_host()]);
+    stack.cluster.cut_power(&[stack.primary_host()]);
     stack.assert_nothing_lost();
 }
 

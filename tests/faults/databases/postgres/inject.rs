@@ -11,29 +11,6 @@ use super::stack::Stack;
 use super::writers::OBSERVER;
 
 impl Stack {
-    /// Cuts the power of all the hosts at once. Unlike a real power cut, this keeps the page cache.
-    pub fn cut_power(&mut self, hosts: &[usize]) {
-        for host in hosts {
-            self.cluster.net.set_connected(*host, false);
-        }
-
-        for host in hosts {
-            // The containers have their own network namespaces, and so do not die with that of the host.
-            let docker = self.cluster.hosts[*host].docker();
-            let pid = |id: &str| {
-                let container = docker.call(&format!("GET /containers/{id}/json"), &().into()).ok()?;
-                container["State"]["Pid"].as_i64().filter(|pid| *pid > 0)
-            };
-            let pids: Vec<i64> = self.docker(*host, &["ps", "--quiet"]).lines().filter_map(pid).collect();
-
-            docker.kill();
-            self.cluster.kill_host(*host);
-            for pid in pids {
-                kill(Pid::from_raw(pid as i32), Signal::SIGKILL).ok();
-            }
-        }
-    }
-
     pub fn boot(&mut self, host: usize) {
         self.cluster.power_on(host);
         self.cluster.hosts[host].docker().ensure_running();
@@ -42,7 +19,7 @@ impl Stack {
     }
 
     pub fn cut_power_until_failover(&mut self, host: usize) {
-        self.cut_power(&[host]);
+        self.cluster.cut_power(&[host]);
         self.wait_for_write(OBSERVER);
         self.boot(host);
     }
@@ -91,7 +68,7 @@ impl Stack {
     pub fn drain_and_reboot(&mut self, host: usize) {
         self.ok(&format!("node drain n{host}"));
         self.cluster.stop_server(host, Signal::SIGTERM);
-        self.cut_power(&[host]);
+        self.cluster.cut_power(&[host]);
 
         // A real reboot outlasts the node timeout. Otherwise the node would seem to be back before its agent registers.
         let status = ["node", "status", &format!("n{host}"), "--json"];
