@@ -7,7 +7,7 @@ use support::process::signal;
 
 use crate::cluster::Cluster;
 
-/// A link disappears by itself if its container has just exited.
+/// Deletes the veth interfaces of all containers. Ignores errors, because a container may have just exited.
 const DELETE_CONTAINER_LINKS: &str =
     "for link in $(ip -brief link | grep -oE '^veth[^@ ]+'); do ip link del $link || true; done";
 
