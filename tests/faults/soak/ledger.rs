@@ -16,6 +16,25 @@ const INTERVAL_SECONDS: f64 = 0.5;
 /// Makes the servers take snapshots and purge their logs, which then reach their full size during the warm-up.
 const PADDING_BYTES: usize = 128 << 10;
 
+/// The number of changes that the audit log retains.
+const AUDIT_ENTRIES: usize = 10_000;
+
+/// Fills the audit log with restarts of the job, which has no allocations.
+///
+/// No setting lowers the limit of the audit log. Under the load of the test, it would grow for the whole hour, like a leak.
+pub(super) fn fill_audit_log(cluster: &Cluster) {
+    cluster.submit(&empty_job("ledger"));
+
+    // Parallel requests share Raft entries. After 10,000 single entries, sled's file would need over an hour to level off
+    // (docs/decisions/0002-log-store.md). curl repeats the request for each number, and does not send the fragment.
+    let url =
+        format!("https://{}/v1/jobs/ledger/restart#[1-{AUDIT_ENTRIES}]", cluster.hosts[0].server_address());
+    cluster.shell(&format!(
+        r#"curl --no-progress-meter --parallel --parallel-max 100 --fail --fail-early --json '{{}}' \
+           --cacert "$MINIJOB_CA_FILE" --oauth2-bearer "$MINIJOB_TOKEN" '{url}' >/dev/null"#
+    ));
+}
+
 pub(super) struct Ledger {
     /// Dropping it stops the thread.
     running: Sender<()>,

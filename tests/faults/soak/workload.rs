@@ -10,7 +10,7 @@ use faults::services::jobs::{OFF_N0, SMALL};
 use faults::storage::POSTGRES_BIN;
 
 use super::report::Report;
-use super::{notifications, requests};
+use super::{ledger, notifications, requests};
 
 pub(super) const HOSTS: usize = 5;
 pub(super) const SERVERS: usize = 3;
@@ -32,6 +32,7 @@ pub(super) fn start() -> Cluster {
     cluster.add_disks();
     cluster.bootstrap();
     cluster.run_ok(&[&["operator", "settings", "set"][..], &RETENTION].concat());
+    ledger::fill_audit_log(&cluster);
     cluster.run_ok(&["ingress", "enable", "n0"]);
     cluster.create_wildcard_certificate();
     notifications::add_channel(&cluster);
