@@ -19,9 +19,9 @@ const PADDING_BYTES: usize = 128 << 10;
 /// The number of changes that the audit log retains.
 const AUDIT_ENTRIES: usize = 10_000;
 
-/// Fills the audit log with restarts of the job, which has no allocations.
+/// Fills the audit log by restarting the job `ledger`, which has no allocations.
 ///
-/// No setting lowers the limit of the audit log. Under the load of the test, it would grow for the whole hour, like a leak.
+/// The audit log would otherwise grow for the whole test and look like a leak. No setting lowers its limit.
 pub(super) fn fill_audit_log(cluster: &Cluster) {
     cluster.submit(&empty_job("ledger"));
 
@@ -33,6 +33,12 @@ pub(super) fn fill_audit_log(cluster: &Cluster) {
         r#"curl --no-progress-meter --parallel --parallel-max 100 --fail --fail-early --json '{{}}' \
            --cacert "$MINIJOB_CA_FILE" --oauth2-bearer "$MINIJOB_TOKEN" '{url}' >/dev/null"#
     ));
+
+    let audit = cluster.run_ok(&["audit"]);
+    assert!(
+        !audit.contains("job run default/ledger"),
+        "the audit log still has the job's first entry, so it is not full"
+    );
 }
 
 pub(super) struct Ledger {
