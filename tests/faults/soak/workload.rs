@@ -26,10 +26,19 @@ pub(super) const RETENTION: [&str; 3] =
     ["alloc_gc_threshold=2m", "events_per_subject=20", "job_history_limit=2"];
 pub(super) const LOG_RETENTION: &str = "logs: {retain: 2m}";
 
+/// glibc maps the servers' allocations of this size separately, and returns them to the kernel when they are freed.
+///
+/// By default, it raises the threshold at run time and keeps freed buffers in the heap. A server's resident memory then
+/// varies by up to 9 MB for minutes at a time, which is more than the growth that the test allows.
+const MMAP_THRESHOLD_BYTES: usize = 64 << 10;
+
 /// Starts the cluster, its jobs and the load.
 pub(super) fn start() -> Cluster {
     let mut cluster = Cluster::for_names_with_servers(HOSTS, SERVERS);
     cluster.add_disks();
+    for host in &mut cluster.hosts[..SERVERS] {
+        host.server_environment.push(("MALLOC_MMAP_THRESHOLD_".to_owned(), MMAP_THRESHOLD_BYTES.to_string()));
+    }
     cluster.bootstrap();
     cluster.run_ok(&[&["operator", "settings", "set"][..], &RETENTION].concat());
     ledger::fill_audit_log(&cluster);
