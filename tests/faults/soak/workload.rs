@@ -26,7 +26,7 @@ pub(super) const RETENTION: [&str; 3] =
     ["alloc_gc_threshold=2m", "events_per_subject=20", "job_history_limit=2"];
 pub(super) const LOG_RETENTION: &str = "logs: {retain: 2m}";
 
-/// glibc maps the servers' allocations of this size separately, and returns them to the kernel when they are freed.
+/// glibc maps each server allocation of at least this size separately, and unmaps it when it is freed.
 ///
 /// By default, it raises the threshold at run time and keeps freed buffers in the heap. A server's resident memory then
 /// varies by up to 9 MB for minutes at a time, which is more than the growth that the test allows.
