@@ -37,8 +37,9 @@ pub const DOCKER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Docker may be unavailable before the node gets no new containers.
 const OUTAGE_DELAY: Duration = Duration::from_secs(5);
 
-/// How often the daemon is asked for the version of containerd, which a ping does not involve.
-const CONTAINERD_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the daemon is asked for the version of containerd, which a ping does not involve. Each request makes the
+/// daemon run `runc` and `docker-init`, so this is the longest interval that allows a failover within 30 seconds.
+const CONTAINERD_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A connection that closes sooner is no sign of a restart. A proxy may close it after each response.
 const MIN_CONNECTION_AGE: Duration = Duration::from_secs(1);
 /// Docker 20.10 closes a connection after five idle minutes, which would look like a restart.
@@ -440,6 +441,26 @@ mod tests {
         assert!(probe.is_err());
         assert!(callers.iter().flatten().all(|result| *result == probe), "{callers:?}");
         assert_eq!(backlog.incoming().map_while(Result::ok).count(), 1);
+    }
+
+    /// The fault matrix allows 30 seconds for a failover. The report and the servers' wait for the stop take five of them.
+    #[tokio::test(start_paused = true)]
+    async fn containerd_that_hangs_just_after_a_poll_blocks_starts_within_25_seconds() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let socket = dir.path().join("docker.sock");
+        let _unanswered = tokio::net::UnixListener::bind(&socket).expect("a socket");
+        let daemon = Daemon::new(&socket);
+        let client = Docker::connect_with_unix(&socket.display().to_string(), 120, API_DEFAULT_VERSION);
+        daemon.mark_available(client.expect("a client"), &SystemInfo::default());
+
+        let (frozen, mut status) = (Instant::now(), daemon.status());
+        tokio::select! {
+            () = daemon.poll_containerd() => unreachable!("the polls never end"),
+            _ = status.wait_for(|status| matches!(status, Status::Unavailable { .. })) => {}
+        }
+
+        let blocked_after = frozen.elapsed() + OUTAGE_DELAY;
+        assert!(blocked_after.as_secs() <= 25, "{blocked_after:?}");
     }
 
     #[tokio::test]
