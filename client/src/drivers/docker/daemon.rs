@@ -38,7 +38,7 @@ pub const DOCKER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 const OUTAGE_DELAY: Duration = Duration::from_secs(5);
 
 /// How often the daemon is asked for the version of containerd, which a ping does not involve. Each request makes the
-/// daemon run `runc` and `docker-init`, so this is the longest interval that allows a failover within 30 seconds.
+/// daemon run `runc` and `docker-init`, which costs CPU. With a longer interval, a failover can exceed 30 seconds.
 const CONTAINERD_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A connection that closes sooner is no sign of a restart. A proxy may close it after each response.
 const MIN_CONNECTION_AGE: Duration = Duration::from_secs(1);
