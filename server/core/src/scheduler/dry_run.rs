@@ -19,8 +19,8 @@ use super::filter::cache::FeasibilityCache;
 use super::{Decision, PlacementInfo, desired_slots, has_unmet_dependency, schedule_scored, with_progress};
 use crate::state::volumes::Slot;
 use crate::state::{
-    Alloc, DeploymentAction, JobRecord, Kind, MIN_HEALTHY_TIME, Outcome, Plan, PlanItem, Rejection,
-    RolloutReason, RolloutStep, State, Wait,
+    Alloc, DeploymentAction, JobRecord, Kind, MIN_HEALTHY_TIME, NodeRecord, Outcome, Plan, PlanItem,
+    Rejection, RolloutReason, RolloutStep, State, Wait,
 };
 
 /// The maximum number of scheduler runs in a simulation without a rollout. Normally one stops old allocations,
@@ -106,6 +106,8 @@ pub fn dry_run_on(
     }
     let first_new = AllocId(state.next_id);
     if changed {
+        simulate_registrations(&mut after);
+
         let rounds = ROLLOUT_BUDGET / (record.live.len() + 10);
         let is_settled = record.current().deployment.is_gated()
             && (0..rounds)
@@ -317,6 +319,23 @@ pub(super) fn force_at_once(state: &mut State, key: &JobKey) {
     }
 }
 
+/// Simulates the agents that have yet to register with a new leader. Their allocations are not available until then.
+fn simulate_registrations(state: &mut State) {
+    let Some(leader) = state.leader_epoch else { return };
+
+    // After a restore, the registration may report other allocations than those of the state.
+    let is_expected =
+        |node: &NodeRecord| node.is_up() && node.registered.0 < leader.epoch.0 && !state.awaits_report(node);
+    let expected: Vec<NodeId> =
+        state.nodes.iter().filter(|(_, node)| is_expected(node)).map(|(id, _)| *id).collect();
+
+    for id in expected {
+        if let Some(mut node) = state.nodes.get_mut(&id) {
+            node.registered = state.revision;
+        }
+    }
+}
+
 /// Simulates the agents by reporting every stopping allocation of the job as stopped.
 pub(super) fn simulate_stops(state: &mut State, key: &JobKey, now: Timestamp) {
     let stopping =
@@ -340,14 +359,32 @@ pub(super) fn simulate_starts(state: &mut State, key: &JobKey, first_new: AllocI
     let changed: Vec<_> = new.filter(|(it, next)| it.state < *next).map(|(it, next)| (it.id, next)).collect();
     changed.iter().for_each(|(id, next)| report(state, *id, *next, state.now));
 
-    let longest = current.job.groups.values().map(|group| group.update.min_healthy_time).max();
-    let later = state.now.plus(longest.unwrap_or_default().max(MIN_HEALTHY_TIME));
-    let healthy = changed.iter().map(|(id, _)| *id).collect();
-    state.apply_at(later, Kind::PutHealth { healthy });
+    let has_waited = wait_until_available(state, &current.job);
+
     let promote =
         Kind::ChangeDeployment { key: key.clone(), version: None, action: DeploymentAction::Promote };
-    let is_promoted = matches!(state.apply_at(later, promote).outcome, Outcome::Written { .. });
-    is_promoted || !changed.is_empty()
+    let is_promoted = matches!(state.apply_at(state.now, promote).outcome, Outcome::Written { .. });
+
+    is_promoted || has_waited || !changed.is_empty()
+}
+
+/// Advances the clock by the longest `min_healthy_time` of the job, and marks its passing allocations as healthy.
+/// Returns whether any of them needed that time.
+///
+/// This includes the allocations that started just before the simulation, because a rollout waits for them too.
+fn wait_until_available(state: &mut State, job: &Job) -> bool {
+    let longest = job.groups.values().map(|group| group.update.min_healthy_time).max();
+    let wait = longest.unwrap_or_default().max(MIN_HEALTHY_TIME);
+
+    let needs_time = |alloc: &&Alloc| {
+        alloc.passing_since.is_some_and(|since| !alloc.healthy || state.now.since(since) < wait)
+    };
+    let active = state.allocs_of(&job.key).filter(|alloc| alloc.is_active());
+    let healthy: Vec<AllocId> = active.filter(needs_time).map(|alloc| alloc.id).collect();
+    let has_waited = !healthy.is_empty();
+
+    state.apply_at(state.now.plus(wait), Kind::PutHealth { healthy });
+    has_waited
 }
 
 fn report(state: &mut State, id: AllocId, next: AllocState, now: Timestamp) {

@@ -160,26 +160,32 @@ impl Cluster {
     /// Runs the scheduler, the controllers and the agents twice per simulated second.
     fn run(&mut self, seconds: u64) {
         for _ in 0..seconds * 2 {
-            self.world.settle();
-            self.measure();
-            self.elect_primary();
-            let live = self.world.live("web").into_iter().map(|id| self.world.alloc(id).clone());
-            for alloc in live.filter(|alloc| !alloc.lost).collect::<Vec<_>>() {
-                let status = self.next_status(&alloc);
-                self.world.report_on(alloc.node, status);
-            }
-            self.world.advance(500);
-            for controller in [&AllocHealthController as &dyn Controller, &DrainController] {
-                for kind in controller.decide(&self.world.state, self.world.state.now).proposals {
-                    self.world.apply(kind);
-                }
-            }
-            self.measure();
+            self.tick();
         }
+
         // Continue from a snapshot, as a new leader may.
         let mut bytes = Vec::new();
         write_snapshot(&self.world.state, &mut bytes).unwrap();
         self.world.state = read_snapshot(&mut &bytes[..]).unwrap();
+    }
+
+    /// Runs for half a second.
+    fn tick(&mut self) {
+        self.world.settle();
+        self.measure();
+        self.elect_primary();
+        let live = self.world.live("web").into_iter().map(|id| self.world.alloc(id).clone());
+        for alloc in live.filter(|alloc| !alloc.lost).collect::<Vec<_>>() {
+            let status = self.next_status(&alloc);
+            self.world.report_on(alloc.node, status);
+        }
+        self.world.advance(500);
+        for controller in [&AllocHealthController as &dyn Controller, &DrainController] {
+            for kind in controller.decide(&self.world.state, self.world.state.now).proposals {
+                self.world.apply(kind);
+            }
+        }
+        self.measure();
     }
 
     fn measure(&mut self) {

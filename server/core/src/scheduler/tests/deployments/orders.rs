@@ -60,6 +60,40 @@ fn copies_that_cannot_coexist_never_overlap_and_the_plan_says_why() {
 }
 
 #[test]
+fn plan_replaces_every_copy_at_any_moment_of_an_earlier_change() {
+    let in_order = |job, order| with(job, |group| group.update.order = Some(order));
+
+    for order in [Order::StartFirst, Order::StopFirst] {
+        for (program, count) in [("old", 3), ("other", 2)] {
+            let mut cluster = Cluster::new(2, in_order(web("old", 2), order));
+            cluster.put(in_order(web(program, count), order));
+
+            for tick in 0..60 {
+                cluster.tick();
+
+                let planned = kept_and_placed(&cluster, in_order(web("new", count), order));
+                assert_eq!(planned, (0, count), "{order:?}, {program}, tick {tick}");
+            }
+        }
+    }
+}
+
+#[test]
+fn plan_replaces_every_copy_before_the_agents_register_with_a_new_leader() {
+    let mut cluster = Cluster::new(3, web("old", 3));
+    cluster.elect_leader();
+    assert_eq!(kept_and_placed(&cluster, web("new", 3)), (0, 3));
+}
+
+/// Returns the numbers of unchanged and of new allocations in the plan for `job`.
+fn kept_and_placed(cluster: &Cluster, job: Job) -> (u32, u32) {
+    let state = &cluster.world.state;
+    let plan = dry_run(state, job, state.now).unwrap();
+    let group = &plan.groups["web"];
+    (group.unchanged, group.placed.values().sum())
+}
+
+#[test]
 fn static_port_starts_first_on_another_node() {
     let mut cluster = Cluster::new(2, static_port(web("old", 1)));
     cluster.put(static_port(web("new", 1)));
