@@ -1,6 +1,8 @@
 //! The pools that the jobs and tokens of a node share. `docs/reference/limits.md` describes them.
 
-use pool::Pool;
+use pool::{Owner, Pool};
+use tokio::task::JoinError;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 /// The agent's pools. Clones share them.
 #[derive(Clone, Debug)]
@@ -85,5 +87,79 @@ impl Limits {
             &self.lookups,
             &self.consul_polls,
         ]
+    }
+
+    /// Runs blocking I/O on a thread of `tracker`, once the owner's share of the disk operations allows it. Dropping the
+    /// future cancels the operation, unless it has begun.
+    ///
+    /// # Errors
+    /// If `work` panics.
+    pub async fn run_disk_operation<T: Send + 'static>(
+        &self,
+        tracker: &TaskTracker,
+        owner: Owner,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
+        let (disk, threads, span) = (self.disk.clone(), tracker.clone(), tracing::Span::current());
+
+        // The operation waits in its own task, because the caller may not be polled when the permit is granted. An
+        // allocation's actor does not poll its background operations while it saves its record. If they held the
+        // permits that the saves wait for, no allocation would make progress again.
+        let operation = tracker.spawn(async move {
+            let permit = disk.acquire(&owner, 1).await;
+
+            // The thread holds the permit, because it continues if the caller is canceled.
+            let thread = threads.spawn_blocking(move || {
+                let _permit = permit;
+                span.in_scope(work)
+            });
+            thread.await
+        });
+
+        AbortOnDropHandle::new(operation).await?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::time::Duration;
+
+    use futures::poll;
+    use proto::ids::JobKey;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    fn one_disk_operation() -> (Limits, TaskTracker, Owner) {
+        let limits = Limits { disk: Pool::new("disk operations", 1), ..Limits::default() };
+        (limits, TaskTracker::new(), Owner::Job(JobKey::new("default", "web")))
+    }
+
+    #[tokio::test]
+    async fn disk_operation_that_is_not_polled_does_not_block_the_next_one() {
+        let (limits, tracker, owner) = one_disk_operation();
+        let held = limits.disk.acquire(&owner, 1).await;
+        let mut background = pin!(limits.run_disk_operation(&tracker, owner.clone(), || "measured"));
+        assert!(poll!(&mut background).is_pending());
+        tokio::task::yield_now().await;
+        drop(held);
+
+        let save = limits.run_disk_operation(&tracker, owner, || "saved");
+        let saved = timeout(Duration::from_secs(10), save).await.expect("the save gets the permit");
+
+        assert_eq!((saved.ok(), background.await.ok()), (Some("saved"), Some("measured")));
+    }
+
+    #[tokio::test]
+    async fn disk_operation_is_canceled_while_it_waits() {
+        let (limits, tracker, owner) = one_disk_operation();
+        let _held = limits.disk.acquire(&owner, 1).await;
+
+        let waiting = limits.run_disk_operation(&tracker, owner, || ());
+        assert!(timeout(Duration::from_millis(10), waiting).await.is_err());
+
+        tracker.close();
+        timeout(Duration::from_secs(10), tracker.wait()).await.expect("no task is left waiting");
     }
 }

@@ -122,13 +122,7 @@ impl Context {
         job: JobKey,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
-        let permit = self.limits.disk.acquire(&Owner::Job(job), 1).await;
-        // The thread holds the permit, because it continues if the caller is canceled.
-        self.run_blocking(move || {
-            let _permit = permit;
-            work()
-        })
-        .await
+        self.limits.run_disk_operation(&self.tracker, Owner::Job(job), work).await
     }
 }
 
