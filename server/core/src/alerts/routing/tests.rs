@@ -218,6 +218,29 @@ fn delivered_message_is_dequeued_and_its_reference_stored() {
 }
 
 #[test]
+fn alerts_that_a_message_only_counts_are_delivered_with_the_last_message() {
+    let mut router = Fixture::new("channels: {a: {command: [/bin/a]}, b: {command: [/bin/b]}}");
+    for number in 0..60 {
+        router.fire(&format!("j{number}"), AlertKind::TaskFailed);
+        if number % 30 == 29 {
+            router.decide();
+        }
+    }
+
+    let mut deliver_next = || {
+        let message = router.world.state.alerts.channels["a"].queue[0].id.clone();
+        let delivered = AlertChange::Delivered { channel: "a".into(), message, reference: "7".into() };
+        router.world.apply(Kind::ChangeAlerts(Box::new(delivered)));
+
+        let open = &router.world.state.alerts.open;
+        ["a", "b"].map(|channel| open.values().filter(|alert| !alert.channels[channel].is_empty()).count())
+    };
+
+    assert_eq!(deliver_next(), [ALERTS_PER_MESSAGE, 0]);
+    assert_eq!(deliver_next(), [60, 0]);
+}
+
+#[test]
 fn repeated_notifications_of_one_job_do_not_delay_the_first_of_another() {
     let mut router = Fixture::new(ONE_CHANNEL);
     use AlertKind::{CheckFailing, OutOfMemory, RolledBack, RolloutHalted, SecretOutdated, TaskFailed};

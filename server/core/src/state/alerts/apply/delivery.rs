@@ -171,6 +171,7 @@ impl State {
         let message = at.map(|at| outbox.queue.remove(at));
         outbox.delivered_at = Some(self.now);
         let has_dropped = message.is_some() && std::mem::take(&mut outbox.dropped) > 0;
+        let has_delivered_all = message.is_some() && outbox.queue.is_empty() && !has_dropped;
         let was_failing = outbox.failing.take();
         if has_dropped {
             self.notify_again(channel);
@@ -182,9 +183,24 @@ impl State {
                 (if reference.is_empty() { NO_REFERENCE } else { reference }).clone_into(existing);
             }
         }
+        if has_delivered_all {
+            self.mark_counted_alerts_delivered(channel);
+        }
         if was_failing.is_some() {
             let text = format!("channel {channel} recovered");
             self.record(changes, EventDraft::info(EventKind::ChannelUp, Subject::default(), text));
+        }
+    }
+
+    /// Marks the alerts that a channel's messages have only counted. A message does not store their IDs, so they
+    /// count as delivered once the channel has no message left.
+    fn mark_counted_alerts_delivered(&mut self, channel: &str) {
+        let is_pending = |alert: &&Arc<Alert>| alert.channels.get(channel).is_some_and(String::is_empty);
+        let pending: Vec<u64> = self.alerts.open.values().filter(is_pending).map(|alert| alert.id).collect();
+
+        for id in pending {
+            let Some(alert) = self.alerts.open.get_mut(&id) else { continue };
+            Arc::make_mut(alert).channels.insert(channel.to_owned(), NO_REFERENCE.to_owned());
         }
     }
 
