@@ -15,6 +15,9 @@ use crate::{Options, Result, wait};
 const SERVER_PORT: u16 = 8080;
 const HAPROXY_PORT: u16 = 8081;
 
+/// Keeps closed connections from using up the local ports. Each network namespace needs it, including those of containers.
+const TIME_WAIT_LIMIT: &str = "net.ipv4.tcp_max_tw_buckets=1000";
+
 /// Runs `probe MODE NAME PORT AMOUNT` on one path, given the mode and the amount.
 type Path<'a> = Box<dyn Fn(&str, u64) -> Result<String, String> + 'a>;
 
@@ -27,8 +30,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
         caller.job("caller", Driver::Process, ""),
     ]);
     for host in &cluster.hosts {
-        // Closed connections would use up the local ports.
-        host.netns.sh("sysctl net.ipv4.tcp_max_tw_buckets=1000");
+        host.netns.sh(&format!("sysctl {TIME_WAIT_LIMIT}"));
     }
     start_haproxy(&cluster)?;
     cluster.start_docker(&[0, 1]);
@@ -104,8 +106,11 @@ fn overlay(cluster: &Cluster) -> Result<Path<'_>, String> {
     let token = docker(server, "swarm join-token --quiet worker")?;
     docker(client, &format!("swarm join --token {token} {}", server.address()))?;
     docker(server, "network create --driver overlay --attachable overlay")?;
-    docker(server, &format!("run --detach --network overlay --name web {IMAGE} probe serve {SERVER_PORT}"))?;
-    docker(client, &format!("run --detach --network overlay --name client {IMAGE} sleep 100000"))?;
+
+    let run = format!("run --detach --network overlay --sysctl {TIME_WAIT_LIMIT}");
+    docker(server, &format!("{run} --name web {IMAGE} probe serve {SERVER_PORT}"))?;
+    docker(client, &format!("{run} --name client {IMAGE} sleep 100000"))?;
+
     let path =
         |mode: &str, amount| docker(client, &format!("exec client probe {mode} web {SERVER_PORT} {amount}"));
     wait::until(Duration::from_secs(20), || Ok(path("get", 0)?)).map_err(|error| error.to_string())?;
