@@ -188,5 +188,7 @@ fn upgrade_and_rollback_fail_no_request_and_restart_no_task() {
     assert_eq!(writes.refused, [""; 0]);
     writes.assert_durable(&cluster);
     assert_eq!(processes(&cluster), before, "no task or executor may restart");
-    assert!(!cluster.run_ok(&["events", "--json", "--kind", "node_lost"]).contains("node_lost"));
+
+    let losses = cluster.run_ok(&["events", "--json", "--kind", "node_lost"]);
+    assert!(!losses.contains("node_lost"), "no node may be marked as lost: {losses}");
 }
