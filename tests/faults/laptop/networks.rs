@@ -72,7 +72,8 @@ fn cluster_forms_behind_nat_that_leads_no_host_back_to_itself() {
     // At least one of these restarts moves the leadership, and each agent must then find its own host's server.
     world.download_release(2);
     world.type_ok("minijob up --yes --ssh ops@203.0.113.1,ops@203.0.113.2,ops@203.0.113.3");
-    assert!(!world.type_ok("minijob events --json").contains("node_lost"));
+    let events = world.type_ok("minijob events --json");
+    assert!(!events.contains("node_lost"), "no node may be marked as lost: {events}");
 
     for host in &world.hosts[2..] {
         host.run_ok("systemctl stop minijob-agent; systemctl stop minijob-server; pkill -9 ^minijob; rm -rf /etc/minijob /var/lib/minijob");
