@@ -12,7 +12,7 @@ use server_core::state::{Alloc, State};
 
 use crate::history::{cases, crowded_histories};
 use crate::reference;
-use crate::rollouts::advances_rollout;
+use crate::rollouts::{advances_rollout, awaited_empty_slot};
 use crate::world::World;
 
 /// The minimum priority difference between a job and an allocation that it preempts.
@@ -170,7 +170,8 @@ proptest! {
             }
             let again = after.decide();
             let preempts = again.plan.stops.iter().any(|stop| stop.reason == StopReason::Preempted);
-            prop_assert!(!preempts && again.plan.items.is_empty(), "{:?}", again.plan);
+            let places = again.plan.items.iter().any(|item| !awaited_empty_slot(decision, after, item));
+            prop_assert!(!preempts && !places, "{:?}", again.plan);
             Ok(())
         })?;
     }

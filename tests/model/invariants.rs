@@ -12,7 +12,7 @@ use server_core::state::{Alloc, JobRecord, Outcome, Stage, State, read_snapshot,
 use crate::generators::{NodeParams, jobs, key, nodes};
 use crate::history::{any_histories, cases, uncrowded_histories};
 use crate::reference;
-use crate::rollouts::advances_rollout;
+use crate::rollouts::{advances_rollout, awaited_empty_slot};
 use crate::world::World;
 
 /// Returns the value of a node attribute.
@@ -73,12 +73,7 @@ proptest! {
                 return Ok(());
             }
             let mut again = after.decide().plan;
-            // A rollout waits for an empty slot that fits. If another placement took the room, it stops waiting.
-            again.items.retain(|item| {
-                let group = after.state.jobs.get(&item.job).unwrap().group(&item.group);
-                let is_short = group.is_some_and(|group| group.wait.is_some());
-                !(item.replacement.is_some() && is_short && !decision.placements.is_empty())
-            });
+            again.items.retain(|item| !awaited_empty_slot(decision, after, item));
             // An update does not wait for those copies of a dependency that the first decision found no node for.
             again.items.retain(|item| {
                 let record = after.state.jobs.get(&item.job).unwrap();

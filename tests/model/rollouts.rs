@@ -7,7 +7,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use proto::model::{AllocState, Group, Resources, StopReason};
 use server_core::scheduler::Decision;
-use server_core::state::{Alloc, JobRecord, Role, RolloutReason, RolloutStep, Stage, State};
+use server_core::state::{Alloc, JobRecord, PlanItem, Role, RolloutReason, RolloutStep, Stage, State};
 
 use crate::history::{cases, rollout_histories};
 use crate::world::World;
@@ -36,6 +36,17 @@ pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
     });
     let stops = stopped.any(|alloc| is_rolling(alloc).is_some());
     !decision.plan.steps.is_empty() || retries || refills || has_blocked_migration || stops
+}
+
+/// Returns whether `item`, from the decision after `decision`, is a replacement that may have waited for an empty slot.
+///
+/// A rollout waits for an empty slot that fits. If another placement takes the room, only the next decision stops waiting.
+/// `docs/design/deployments.md` lists this among its limits.
+pub fn awaited_empty_slot(decision: &Decision, after: &World, item: &PlanItem) -> bool {
+    let group = after.state.jobs.get(&item.job).unwrap().group(&item.group);
+    let is_short = group.is_some_and(|group| group.wait.is_some());
+
+    item.replacement.is_some() && is_short && !decision.placements.is_empty()
 }
 
 fn record_of<'s>(state: &'s State, alloc: &Alloc) -> &'s JobRecord {
