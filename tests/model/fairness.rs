@@ -12,7 +12,7 @@ use server_core::state::{Alloc, State};
 
 use crate::history::{cases, crowded_histories};
 use crate::reference;
-use crate::rollouts::{advances_rollout, awaited_empty_slot};
+use crate::rollouts::{advances_rollout, is_delayed_replacement};
 use crate::world::World;
 
 /// The minimum priority difference between a job and an allocation that it preempts.
@@ -170,8 +170,8 @@ proptest! {
             }
             let again = after.decide();
             let preempts = again.plan.stops.iter().any(|stop| stop.reason == StopReason::Preempted);
-            let places = again.plan.items.iter().any(|item| !awaited_empty_slot(decision, after, item));
-            prop_assert!(!preempts && !places, "{:?}", again.plan);
+            let has_placements = again.plan.items.iter().any(|item| !is_delayed_replacement(decision, after, item));
+            prop_assert!(!preempts && !has_placements, "{:?}", again.plan);
             Ok(())
         })?;
     }

@@ -12,7 +12,7 @@ use server_core::state::{Alloc, JobRecord, Outcome, Stage, State, read_snapshot,
 use crate::generators::{NodeParams, jobs, key, nodes};
 use crate::history::{any_histories, cases, uncrowded_histories};
 use crate::reference;
-use crate::rollouts::{advances_rollout, awaited_empty_slot};
+use crate::rollouts::{advances_rollout, is_delayed_replacement};
 use crate::world::World;
 
 /// Returns the value of a node attribute.
@@ -73,7 +73,7 @@ proptest! {
                 return Ok(());
             }
             let mut again = after.decide().plan;
-            again.items.retain(|item| !awaited_empty_slot(decision, after, item));
+            again.items.retain(|item| !is_delayed_replacement(decision, after, item));
             // An update does not wait for those copies of a dependency that the first decision found no node for.
             again.items.retain(|item| {
                 let record = after.state.jobs.get(&item.job).unwrap();

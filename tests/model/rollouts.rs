@@ -42,7 +42,7 @@ pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
 ///
 /// A rollout waits for an empty slot that fits. If another placement takes the room, only the next decision stops waiting.
 /// `docs/design/deployments.md` lists this among its limits.
-pub fn awaited_empty_slot(decision: &Decision, after: &World, item: &PlanItem) -> bool {
+pub fn is_delayed_replacement(decision: &Decision, after: &World, item: &PlanItem) -> bool {
     let group = after.state.jobs.get(&item.job).unwrap().group(&item.group);
     let is_short = group.is_some_and(|group| group.wait.is_some());
 
