@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use proto::ids::{JobKey, NodeId};
-use proto::model::{Desired, StopReason};
+use proto::model::{Desired, JobType, StopReason};
 use server_core::scheduler::{Decision, SchedulerState};
 use server_core::state::{Alloc, State};
 
@@ -144,7 +144,13 @@ proptest! {
                 // updated.
                 let is_fresh = before.reservations_are_fresh;
                 let comes_first = precedence(&placed.job, &placed.group) <= precedence(job, group);
-                prop_assert!(comes_first || !is_fresh, "{}, although the node is reserved for {}.{}", placed, job, group);
+                // A service's empty slot uses the capacity that is held for it, unless a higher priority is waiting.
+                let record = before.state.jobs.get(&placed.job).unwrap();
+                let is_held = placed.has_data
+                    && record.spec(&placed.group).is_some_and(|spec| spec.kind == JobType::Service)
+                    && record.occupant_of(&placed.group, placed.index).is_none()
+                    && precedence(job, group).is_some_and(|_| priority(&before.state, job) <= priority(&before.state, &placed.job));
+                prop_assert!(comes_first || is_held || !is_fresh, "{}, although the node is reserved for {}.{}", placed, job, group);
             }
             Ok(())
         })?;

@@ -12,7 +12,7 @@ use server_core::state::{Alloc, JobRecord, Outcome, Stage, State, read_snapshot,
 use crate::generators::{NodeParams, jobs, key, nodes};
 use crate::history::{any_histories, cases, uncrowded_histories};
 use crate::reference;
-use crate::rollouts::{advances_rollout, is_delayed_replacement};
+use crate::rollouts::{advances_rollout, awaits_withdrawn_capacity, is_delayed_replacement};
 use crate::world::World;
 
 /// Returns the value of a node attribute.
@@ -173,7 +173,7 @@ proptest! {
                     let versions = slots.filter_map(|index| record.slot_version(&wait.group, index));
                     let mut versions = versions.chain([record.current()]);
                     let is_full = versions.any(|it| available_nodes(after, record, &wait.group, it.version).is_empty());
-                    prop_assert!(is_full, "{:?}", wait);
+                    prop_assert!(is_full || awaits_withdrawn_capacity(decision, after, &wait.job), "{:?}", wait);
                 }
             }
             Ok(())

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
+use proto::ids::JobKey;
 use proto::model::{AllocState, Group, Resources, StopReason};
 use server_core::scheduler::Decision;
 use server_core::state::{Alloc, JobRecord, PlanItem, Role, RolloutReason, RolloutStep, Stage, State};
@@ -41,12 +42,30 @@ pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
 /// Returns whether `item`, from the decision after `decision`, is a replacement that may have waited for an empty slot.
 ///
 /// A rollout waits for an empty slot that fits. If another placement takes the room, only the next decision stops waiting.
-/// `docs/design/deployments.md` lists this among its limits.
+/// That decision must follow within a second.
 pub fn is_delayed_replacement(decision: &Decision, after: &World, item: &PlanItem) -> bool {
     let group = after.state.jobs.get(&item.job).unwrap().group(&item.group);
     let is_short = group.is_some_and(|group| group.wait.is_some());
+    let is_rechecked = is_rechecked(decision, after, &item.job);
 
-    item.replacement.is_some() && is_short && !decision.placements.is_empty()
+    item.replacement.is_some() && is_short && is_rechecked && !decision.placements.is_empty()
+}
+
+/// Returns whether the job may wait for the capacity of a replacement that the decision withdrew, because it preempts an
+/// occupant. The next decision must follow within a second.
+pub fn awaits_withdrawn_capacity(decision: &Decision, after: &World, job: &JobKey) -> bool {
+    let preempted = decision.plan.stops.iter().filter(|stop| stop.reason == StopReason::Preempted);
+    let mut victims = preempted.map(|stop| after.state.allocs.get(stop.alloc).unwrap());
+    let was_due = |victim: &Alloc| {
+        !record_of(&after.state, victim).current().has_spec_of(victim)
+            || after.state.nodes.is_draining(victim.node)
+    };
+
+    victims.any(was_due) && is_rechecked(decision, after, job)
+}
+
+fn is_rechecked(decision: &Decision, after: &World, job: &JobKey) -> bool {
+    decision.wake_at.get(job).is_some_and(|at| at.since(after.state.now).as_millis() <= 1000)
 }
 
 fn record_of<'s>(state: &'s State, alloc: &Alloc) -> &'s JobRecord {

@@ -5,9 +5,9 @@ use proto::model::{Group, JobType};
 use server_core::state::{JobRecord, State};
 
 use super::capacity::ClusterCapacity;
-use super::reservations::Reservations;
+use super::reconcile::SlotRequest;
 use super::rules::Rules;
-use super::{Placement, present, volumes};
+use super::{Placement, volumes};
 
 pub struct Holds<'s> {
     state: &'s State,
@@ -23,18 +23,17 @@ impl<'s> Holds<'s> {
         Self { state, pending, held: Vec::new() }
     }
 
-    /// Leaves only the capacity that the job may use.
-    pub fn begin_job(
-        &mut self,
-        record: &JobRecord,
-        capacities: &mut [&mut ClusterCapacity],
-        reserved: &Reservations,
-    ) {
+    /// Subtracts the capacity that other jobs hold against this job.
+    pub fn begin_job(&mut self, record: &JobRecord, capacities: &mut [&mut ClusterCapacity]) {
         let priority = record.current().job.priority;
         while let Some(holder) = self.pending.pop_if(|it| it.current().job.priority >= priority) {
-            self.hold(holder, &[], capacities, reserved);
+            self.hold(holder, &[], capacities);
         }
 
+        self.release(record, capacities);
+    }
+
+    pub fn release(&mut self, record: &JobRecord, capacities: &mut [&mut ClusterCapacity]) {
         for (_, node, spec) in self.held.extract_if(.., |(job, ..)| *job == *record.key) {
             capacities.iter_mut().for_each(|capacity| capacity.give_back(node, &spec));
         }
@@ -46,7 +45,6 @@ impl<'s> Holds<'s> {
         record: &JobRecord,
         placed: &[&Placement],
         capacities: &mut [&mut ClusterCapacity],
-        reserved: &Reservations,
     ) {
         let current = record.current();
         let services =
@@ -66,8 +64,8 @@ impl<'s> Holds<'s> {
                 group,
                 record.slot_version(group, index).unwrap_or(current).version,
             );
-            let taken: Vec<NodeId> = present(self.state, record, group).map(|alloc| alloc.node).collect();
-            if rules.fitting_nodes(self.state, capacities[0], reserved, &taken).contains(&node) {
+            let is_schedulable = self.state.nodes.get(&node).is_some_and(|it| it.is_schedulable());
+            if is_schedulable && capacities[0].node(node).fits(&rules.group) {
                 capacities.iter_mut().for_each(|capacity| capacity.take(node, &rules.group));
                 self.held.push((slot.0, node, rules.group));
             }
@@ -82,4 +80,15 @@ impl<'s> Holds<'s> {
         });
         !is_occupied && !has_ended
     }
+}
+
+/// Returns whether the request is for a slot that holds capacity.
+pub fn is_held(record: &JobRecord, group: &str, request: &SlotRequest) -> bool {
+    record.current().job.groups[group].kind == JobType::Service && request.only.is_some()
+}
+
+/// Returns whether the job's own holds apply to the group. They do not if it is a batch group or fills a held slot.
+pub fn apply_to(record: &JobRecord, group: &str, requests: &[SlotRequest]) -> bool {
+    let is_batch = record.current().job.groups.get(group).is_some_and(|spec| spec.kind.is_batch());
+    !is_batch && !requests.iter().any(|request| is_held(record, group, request))
 }

@@ -107,20 +107,12 @@ pub fn decide(state: &State, jobs: &[JobKey], reservations: &Reservations) -> (S
     let mut holds = Holds::new(state);
     for groups in diffs.chunk_by(|one, next| one.0.key == next.0.key) {
         let record = groups[0].0;
-        holds.begin_job(
-            record,
-            &mut [&mut planner.capacity, &mut planner.future_capacity],
-            &planner.reservations,
-        );
-        groups.iter().for_each(|(_, diff, group)| planner.decide_group(record, group, diff));
+        holds.begin_job(record, &mut [&mut planner.capacity, &mut planner.future_capacity]);
 
-        let placed = Vec::from_iter(&planner.summary.placements);
-        holds.hold(
-            record,
-            &placed,
-            &mut [&mut planner.capacity, &mut planner.future_capacity],
-            &planner.reservations,
-        );
+        for (_, diff, group) in groups {
+            planner.decide_group(record, group, diff, &mut holds);
+        }
+        planner.hold(record, &mut holds);
     }
     (planner.summary, planner.reservations)
 }
@@ -129,15 +121,22 @@ pub fn decide(state: &State, jobs: &[JobKey], reservations: &Reservations) -> (S
 pub fn fitting_nodes(state: &State, record: &JobRecord, group: &str, version: JobVersion) -> Vec<NodeId> {
     let rules = Rules::of_version(record, group, version);
     let taken: Vec<NodeId> = present(state, record, group).map(|alloc| alloc.node).collect();
-    let mut capacity = ClusterCapacity::of(state);
-    Holds::new(state).begin_job(record, &mut [&mut capacity], &Reservations::default());
+
+    let (mut holds, mut capacity) = (Holds::new(state), ClusterCapacity::of(state));
+    holds.begin_job(record, &mut [&mut capacity]);
+    if holds::apply_to(record, group, &diff_of(state, record, group).requests) {
+        holds.hold(record, &[], &mut [&mut capacity]);
+    }
+
     rules.fitting_nodes(state, &capacity, &Reservations::default(), &taken)
 }
 
-/// Returns the resources on a node that the empty slots of other jobs keep from this job.
+/// Returns the resources that empty slots hold on a node, and on which a preemption for this job cannot count.
 pub fn held_against(state: &State, record: &JobRecord, node: NodeId) -> Vec<Resources> {
-    let mut holds = Holds::new(state);
-    holds.begin_job(record, &mut [&mut ClusterCapacity::of(state)], &Reservations::default());
+    let (mut holds, mut capacity) = (Holds::new(state), ClusterCapacity::of(state));
+    holds.begin_job(record, &mut [&mut capacity]);
+    holds.hold(record, &[], &mut [&mut capacity]);
+
     holds.held.iter().filter(|(_, at, _)| *at == node).map(|(.., spec)| spec.resources()).collect()
 }
 
@@ -166,8 +165,23 @@ fn diff_of(state: &State, record: &JobRecord, group: &str) -> GroupDiff {
 }
 
 impl Planner<'_> {
-    fn decide_group(&mut self, record: &JobRecord, group: &str, diff: &GroupDiff) {
+    /// Holds the capacity of the job's empty slots that this decision has not placed.
+    fn hold(&mut self, record: &JobRecord, holds: &mut Holds<'_>) {
+        let placed = Vec::from_iter(&self.summary.placements);
+        holds.hold(record, &placed, &mut [&mut self.capacity, &mut self.future_capacity]);
+    }
+
+    fn release(&mut self, record: &JobRecord, holds: &mut Holds<'_>) {
+        holds.release(record, &mut [&mut self.capacity, &mut self.future_capacity]);
+    }
+
+    fn decide_group(&mut self, record: &JobRecord, group: &str, diff: &GroupDiff, holds: &mut Holds<'_>) {
+        if holds::apply_to(record, group, &diff.requests) {
+            self.hold(record, holds);
+        }
         let unplaced = self.place(record, group, &diff.requests);
+        self.release(record, holds);
+
         let waits = diff.blocked + unplaced.len() as u32;
         if waits > 0 {
             self.summary.waits.insert((record.key.as_ref().clone(), group.to_owned()), waits);
@@ -181,7 +195,10 @@ impl Planner<'_> {
             let only: Vec<NodeId> = unplaced.iter().filter_map(|request| request.only).collect();
             let (only, count) =
                 if free == 0 { (Some(only.as_slice()), unplaced.len()) } else { (None, free) };
+
+            self.hold(record, holds);
             preemption::preempt_for(self.state, record, group, only, count, &self.taken(record, group), self);
+            self.release(record, holds);
         }
     }
 
@@ -209,13 +226,30 @@ impl Planner<'_> {
                 unplaced.push(request);
                 continue;
             };
-            self.capacity.take(node, &rules.group);
-            self.future_capacity.take(node, &rules.group);
-            let slot = (record.key.as_ref().clone(), group.to_owned(), request.index);
-            self.summary.placements.insert(Placement { slot, node, version: record.current().version });
+            self.add_placement(record, group, request.index, node);
             remaining.push(node);
         }
+
+        // Only a reservation for a higher priority keeps a slot from the capacity that is held for it.
+        unplaced.retain(|request| {
+            let reservations = self.reservations.above(record.current().job.priority);
+            let fitting =
+                rules.fitting_nodes(state, &self.capacity, &reservations, &self.taken(record, group));
+            let node =
+                request.only.filter(|node| holds::is_held(record, group, request) && fitting.contains(node));
+
+            node.inspect(|node| self.add_placement(record, group, request.index, *node)).is_none()
+        });
         unplaced
+    }
+
+    fn add_placement(&mut self, record: &JobRecord, group: &str, index: u32, node: NodeId) {
+        let current = record.current();
+        self.capacity.take(node, &current.job.groups[group]);
+        self.future_capacity.take(node, &current.job.groups[group]);
+
+        let slot = (record.key.as_ref().clone(), group.to_owned(), index);
+        self.summary.placements.insert(Placement { slot, node, version: current.version });
     }
 
     /// Returns the nodes of the group's allocations, including stopping ones and this decision's placements.

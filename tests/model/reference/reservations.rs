@@ -47,6 +47,13 @@ impl Reservations {
         now
     }
 
+    /// Returns the reservations for a priority above the given one.
+    pub fn above(&self, priority: u8) -> Self {
+        let mut higher = self.clone();
+        higher.0.retain(|_, reservation| u8::MAX - reservation.precedence.0 > priority);
+        higher
+    }
+
     /// Reserves a node for a group that preempts on it.
     pub fn reserve(&mut self, node: NodeId, record: &JobRecord, group: &str) {
         self.0.insert(node, Reservation::of(record, group, true));

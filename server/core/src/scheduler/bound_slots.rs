@@ -7,6 +7,7 @@ use super::capacity::ProposedCapacity;
 use super::decision::PlacementInfo;
 use super::filter::Request;
 use super::filter::cache::FeasibilityCache;
+use super::reconcile::{GroupDiff, SlotRequest};
 use crate::state::{Alloc, JobRecord, State};
 
 /// Returns the slots that have no capacity on the node of their data, and will start again by themselves.
@@ -49,12 +50,27 @@ pub(super) fn hold_capacity(
         let is_placed = placed.iter().any(|placement| placement.group == group && placement.index == index);
         let version = record.slot_version(group, index).unwrap_or(record.current());
 
-        if !is_placed
-            && let Some(request) = Request::for_version(state, record, (version, group), cache)
-            && let Some(row) = capacity.table.index_of(node)
-            && request.fits(row, capacity)
-        {
-            capacity.hold(row, node, request);
+        if !is_placed && let Some(request) = Request::for_version(state, record, (version, group), cache) {
+            capacity.hold(node, request);
         }
     }
+}
+
+/// Returns whether a group may use the capacity that is held for its job: it fills a held slot, or it is a batch
+/// group, which such a slot may be waiting for.
+pub(super) fn may_use_held_capacity(record: &JobRecord, diff: &GroupDiff) -> bool {
+    let is_batch = record.current().job.groups.get(&diff.group).is_some_and(|spec| spec.kind.is_batch());
+    is_batch || diff.place.iter().any(|slot| is_held(record, &diff.group, slot))
+}
+
+/// Returns whether `slot` is empty and tied to the node on which this module or `colocation` holds its capacity.
+pub(super) fn is_held(record: &JobRecord, group: &str, slot: &SlotRequest) -> bool {
+    let job = &record.current().job;
+    let node = match job.groups.get(group).map(|spec| spec.kind) {
+        Some(kind) if job.colocate && !kind.is_per_node() => record.node,
+        Some(JobType::Service) => record.bound_node(group, slot.index),
+        _ => None,
+    };
+
+    slot.replaces.is_none() && node.is_some() && slot.only == node
 }

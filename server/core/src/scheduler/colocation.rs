@@ -58,7 +58,8 @@ pub(super) fn find_node(
     }
     let mut still_fits = |node: &NodeId| {
         let rest = merge(state, record, &whole.group, &missing(state, record, *node, &[]), cache);
-        rest.zip(capacity.table.index_of(*node)).is_some_and(|(rest, row)| rest.fits(row, capacity))
+        let row = capacity.table.index_of(*node);
+        rest.zip(row).is_some_and(|(rest, row)| rest.for_held_slot().fits(row, capacity))
     };
     let best = |slot: SlotRequest| {
         let mut candidates =
@@ -242,10 +243,8 @@ pub(super) fn hold_capacity(
 ) {
     let demand = missing(state, record, node, placed);
     let Some((group, ..)) = demand.iter().find(|(.., count)| *count > 0 && !record.stopped) else { return };
-    if let Some((rest, row)) = merge(state, record, group, &demand, cache).zip(capacity.table.index_of(node))
-        && rest.fits(row, capacity)
-    {
-        capacity.hold(row, node, rest);
+    if let Some(rest) = merge(state, record, group, &demand, cache) {
+        capacity.hold(node, rest);
     }
 }
 

@@ -20,6 +20,14 @@ pub struct Decision {
     pub placements: Vec<PlacementInfo>,
 }
 
+impl Decision {
+    /// Reevaluates `job` at `due`, unless an earlier time is set.
+    pub(super) fn wake_by(&mut self, job: JobKey, due: Timestamp) {
+        let at = self.wake_at.entry(job).or_insert(due);
+        *at = due.min(*at);
+    }
+}
+
 /// One placement, with the reasons for choosing its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementInfo {

@@ -50,6 +50,7 @@ pub use transfer::{check_target, choose_target, plan_transfer};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::time::Timestamp;
@@ -64,6 +65,9 @@ use place::{PlacementResult, Placer, ranges_of};
 use preemption::Preemptions;
 use reconcile::{GroupDiff, SlotRequest, reconcile};
 use reservation::Reservations;
+
+/// The delay of [`recheck_blocked`]. It limits the cost for a job that is blocked while others are placed constantly.
+const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// Schedules `jobs` in the given order without any state from earlier runs. See [`schedule_with`].
 #[cfg(any(test, feature = "testing"))]
@@ -123,12 +127,23 @@ pub fn schedule_scored(
         let search = colocation::find_node(state, record, &mut diffs, (planned, now), &capacity, cache);
         for diff in diffs {
             add_changes(state, record, &diff, &mut decision);
+            if !diff.place.is_empty() && !bound_slots::may_use_held_capacity(record, &diff) {
+                let placed = &decision.placements[first..];
+                bound_slots::hold_capacity(state, record, placed, &mut capacity, cache);
+            }
+
             let result = place_group(state, record, &diff, &mut capacity, cache, scores, &mut decision);
+            capacity.release(&record.key);
+
             if !result.slots.is_empty()
                 && state.settings.preemption
                 && let Some(request) = Request::new(state, record, &diff.group, cache)
             {
+                // The reservation does not keep the job's other slots from their capacity, so it must not count on it.
+                let placed = &decision.placements[first..];
+                bound_slots::hold_capacity(state, record, placed, &mut capacity, cache);
                 preemptions.preempt_for(state, request, &result, &mut capacity);
+                capacity.release(&record.key);
             }
         }
         if !matches!(search, Search::Found(_)) {
@@ -157,11 +172,25 @@ pub fn schedule_scored(
             }
         }
     }
+    recheck_blocked(&mut decision, now);
     add_preemptions(state, preemptions.into_stops(state, &capacity), &mut decision);
     withdraw_stale_replacements(state, &mut decision);
     memory.reservations = capacity.reservations.into_owned();
     decision.has_reservations = memory.has_reservations();
     decision
+}
+
+/// Evaluates the blocked jobs once more if the decision has placed allocations. Reconciliation saw the capacity before
+/// these placements, so a rollout may be waiting for an empty slot that no longer fits. A replacement that is withdrawn
+/// afterwards also leaves capacity unused.
+fn recheck_blocked(decision: &mut Decision, now: Timestamp) {
+    if decision.placements.is_empty() {
+        return;
+    }
+
+    for job in decision.blocked.clone() {
+        decision.wake_by(job, now.plus(RECHECK_DELAY));
+    }
 }
 
 /// Returns the colocated jobs that have a node, and the jobs with an empty slot that has data, lowest priority first.
@@ -213,8 +242,7 @@ fn add_changes(state: &State, record: &JobRecord, diff: &GroupDiff, decision: &m
     decision.plan.updates.extend(&diff.update);
     decision.plan.steps.extend(diff.steps.iter().map(|step| plan_step(state, record, step.clone())));
     if let Some(due) = diff.wake_at {
-        let at = decision.wake_at.entry(record.key.as_ref().clone()).or_insert(due);
-        *at = due.min(*at);
+        decision.wake_by(record.key.as_ref().clone(), due);
     }
 }
 
@@ -248,7 +276,11 @@ pub fn may_fit(
         if diff.needs_node.is_some() || diff.place.iter().any(is_special) {
             return true;
         }
-        let Some(request) = Request::new(state, record, &diff.group, cache) else { return false };
+        let Some(mut request) = Request::new(state, record, &diff.group, cache) else { return false };
+        if diff.place.iter().any(|slot| bound_slots::is_held(record, &diff.group, slot)) {
+            request = request.for_held_slot();
+        }
+
         let only = reconcile::only_nodes(&diff.place);
         let nodes = freed_nodes.iter().filter(|node| only.as_ref().is_none_or(|only| only.contains(node)));
         nodes.filter_map(|node| capacity.table.index_of(*node)).any(|row| request.fits(row, &capacity))

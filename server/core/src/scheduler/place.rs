@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, NodeId};
 
+use super::bound_slots;
 use super::capacity::ProposedCapacity;
 use super::decision::{NodeScore, PlacementInfo};
 use super::explain::{self, volumes};
@@ -43,6 +44,7 @@ impl<'s> Placer<'_, 's> {
             true => slots.into_iter().filter(|slot| !self.place_on_fixed_node(slot)).collect(),
             false => self.place_around_data(slots, scores),
         };
+        unplaced.retain(|slot| !self.place_on_reserved_node(slot));
         unplaced.retain(|slot| !self.place_over_occupant(slot) && !self.place_near_drained_occupant(slot));
         if !unplaced.is_empty() {
             let (request, capacity) = (&self.request, &*self.capacity);
@@ -115,6 +117,19 @@ impl<'s> Placer<'_, 's> {
         let shared = slot.shared_on(self.state, node);
         let taken = take_node(&self.request, self.capacity, node, shared);
         taken.map(|taken| self.record(slot, &taken, 1, Vec::new())).is_some()
+    }
+
+    /// Places a slot in the capacity that is held for it, although its node is reserved. Returns whether it fits.
+    fn place_on_reserved_node(&mut self, slot: &SlotRequest) -> bool {
+        let node = slot.only.filter(|_| bound_slots::is_held(self.record, &self.request.group, slot));
+        let Some(node) = node else { return false };
+        let Some(taken) = take_node(&self.request.for_held_slot(), self.capacity, node, None) else {
+            return false;
+        };
+
+        self.request.constraints.record_placement(self.state, node);
+        self.record(slot, &taken, 1, Vec::new());
+        true
     }
 
     /// Returns whether a replacement that stops first should stay on its node, which keeps its address and its

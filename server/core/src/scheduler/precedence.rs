@@ -19,4 +19,9 @@ impl Precedence {
     pub fn of(record: &JobRecord) -> Self {
         Self { below_highest: u8::MAX - record.current().job.priority, created: record.created }
     }
+
+    /// Returns the key that comes before all jobs of the same priority.
+    pub(super) const fn first_of_priority(self) -> Self {
+        Self { created: Revision(0), ..self }
+    }
 }

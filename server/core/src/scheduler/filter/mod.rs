@@ -90,6 +90,12 @@ impl Request {
         }
     }
 
+    /// Returns the request of a slot whose capacity is held. Only a reservation for a higher priority blocks it, because
+    /// no other job counts on that capacity.
+    pub(super) fn for_held_slot(&self) -> Self {
+        Self { precedence: self.precedence.first_of_priority(), ..self.clone() }
+    }
+
     /// Returns whether capacity is the only requirement. This is the common case and skips the per-node
     /// checks.
     pub(super) fn needs_capacity_only(&self) -> bool {
@@ -124,6 +130,12 @@ impl Request {
     pub(super) fn fits(&self, row_index: RowIndex, capacity: &ProposedCapacity<'_>) -> bool {
         let row = capacity.table.row(row_index);
         row.fits(self.need) && self.is_allowed_on(capacity.table.class(row_index), row.node, capacity)
+    }
+
+    /// Like `fits`, but checks only the resources and the static ports.
+    pub(super) fn has_room(&self, row_index: RowIndex, capacity: &ProposedCapacity<'_>) -> bool {
+        let row = capacity.table.row(row_index);
+        row.fits(self.need) && self.conflicting_port(row.node, capacity).is_none()
     }
 
     /// Returns the group's spreads, with `others` already counted.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use proto::model::{Condition, Dependency, JobType};
+use proto::model::{Condition, Dependency, JobType, Update};
 
+use super::volumes::db;
 use super::*;
 use crate::scheduler::SchedulingQueue;
 use crate::scheduler::{SchedulerState, schedule_with};
@@ -57,13 +58,24 @@ impl Leader {
     /// Reports the job's oldest allocation as complete, or as stopped if a stop was requested.
     fn finish_oldest(&mut self, job: &str) {
         let id = self.world.live(job)[0];
-        let node = self.world.alloc(id).node;
         let state = match self.world.alloc(id).desired {
             proto::model::Desired::Run => AllocState::Complete,
             proto::model::Desired::Stop(_) => AllocState::Stopped,
         };
+        self.report_oldest(job, state);
+    }
+
+    /// Reports the job's oldest allocation as failed.
+    fn fail_oldest(&mut self, job: &str) {
+        self.report_oldest(job, AllocState::Failed);
+    }
+
+    fn report_oldest(&mut self, job: &str, state: AllocState) {
+        let id = self.world.live(job)[0];
+        let node = self.world.alloc(id).node;
         let status = AllocStatus::new(id, 9000, state, vec![]);
         let generation = self.world.state.nodes.get(&node).expect("a node").generation;
+
         let applied = self.world.apply(Kind::AllocStatus { node, generation, statuses: vec![status] });
         self.run_scheduler(applied.changes.jobs, applied.changes.freed_nodes);
     }
@@ -172,6 +184,70 @@ fn infeasible_job_reserves_nothing_and_causes_no_writes() {
     let events = leader.world.state.all_events();
     let count = events.filter(|event| event.kind == proto::model::EventKind::Unplaceable).count();
     assert_eq!(count, 10, "each job is reported once");
+}
+
+/// Fails `db` on a node that is reserved for the older job `big`, and waits until the slot is due. `big` needs three
+/// of the four cores, and `db` has one.
+fn fail_on_reserved_node(db: Job, batch_cores: u64, big_priority: u8) -> Leader {
+    let mut leader = Leader::new(World::new(1));
+    leader.put(job("big", 0), 3, big_priority);
+    leader.put(db, 1, 50);
+    leader.put(batch("report", 1), batch_cores, 50);
+    leader.world.settle_healthy();
+
+    leader.put(job("big", 1), 3, big_priority);
+    leader.advance(HALF_A_MINUTE);
+    leader.run_scheduler(BTreeSet::new(), BTreeSet::new());
+    assert!(leader.memory.has_reservations());
+
+    leader.fail_oldest("db");
+    leader.advance(4 * HALF_A_MINUTE);
+    leader
+}
+
+#[test]
+fn reservation_neither_takes_nor_blocks_held_capacity() {
+    // With one core for the batch job, `big` would fit in the place of `db`. With two, the node stays reserved.
+    for batch_cores in [1, 2] {
+        for colocate in [false, true] {
+            let leader = fail_on_reserved_node(Job { colocate, ..db(1) }, batch_cores, 50);
+
+            let live = (leader.live("db"), leader.live("big"));
+            assert_eq!(live, (1, 0), "{batch_cores} cores, colocate: {colocate}");
+        }
+    }
+}
+
+#[test]
+fn reservation_for_a_higher_priority_blocks_held_capacity() {
+    let leader = fail_on_reserved_node(db(1), 2, 51);
+    assert_eq!(leader.live("db"), 0);
+}
+
+#[test]
+fn deployment_continues_when_another_job_takes_the_capacity_of_its_empty_slot() {
+    let web = || {
+        let mut web = job("web", 2);
+        web.groups.values_mut().for_each(|group| group.update = Update::default());
+        web
+    };
+    let mut leader = Leader::new(World::new(2));
+    leader.put(web(), 3, 50);
+    leader.world.settle_healthy();
+    leader.world.advance(60_000);
+    leader.world.settle_healthy();
+
+    leader.world.lose(leader.world.node(1));
+    leader.world.advance(600_000);
+    leader.world.settle();
+
+    let web = put_unscheduled(&mut leader, web(), 1, 50);
+    let other = put_unscheduled(&mut leader, job("other", 1), 1, 90);
+    leader.run_scheduler([web.clone(), other].into(), BTreeSet::new());
+    leader.advance(2000);
+
+    let record = leader.world.state.jobs.get(&web).expect("the job");
+    assert!((0..2).any(|index| record.replacement_of("web", index).is_some()));
 }
 
 /// Creates a leader with preemption enabled.

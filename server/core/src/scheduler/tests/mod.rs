@@ -158,9 +158,8 @@ fn jobs_in_one_decision_do_not_overcommit_a_node() {
     let decision = decide(&world.state);
     assert_eq!(decision.placements.len(), 2);
     assert_eq!(decision.blocked, [JobKey::new("default", "c")].into());
-    assert!(
-        summarize(&world.state, &decision).ends_with("1 of c.c wait: the only node lacks cpu (2 requested)")
-    );
+    let summary = summarize(&world.state, &decision);
+    assert!(summary.contains("\n1 of c.c wait: the only node lacks cpu (2 requested)\n"), "{summary}");
 }
 
 #[test]

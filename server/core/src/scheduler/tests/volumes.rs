@@ -658,6 +658,58 @@ fn failed_slot_keeps_its_capacity_until_its_job_is_stopped() {
 }
 
 #[test]
+fn failed_slot_keeps_its_capacity_against_another_group_of_its_job() {
+    use proto::model::{AllocState, AllocStatus};
+
+    let shop = |app_count| {
+        let mut shop = db(1);
+        shop.groups.extend(job("app", app_count).groups);
+        shop
+    };
+    let db_alloc = |world: &World| world.live("db").into_iter().find(|id| *world.alloc(*id).group == *"db");
+
+    // Three nodes have room for 120 allocations.
+    let mut world = running(shop(1));
+    world.put(shop(120));
+    world.settle_healthy();
+
+    let id = db_alloc(&world).expect("it runs");
+    world.report_on(world.alloc(id).node, AllocStatus::new(id, 1 << 20, AllocState::Failed, Vec::new()));
+    world.settle();
+    assert_eq!(db_alloc(&world), None);
+
+    world.advance(60_000);
+    world.settle();
+    assert!(db_alloc(&world).is_some());
+}
+
+#[test]
+fn failed_slot_keeps_its_capacity_while_docker_is_stopped() {
+    use proto::model::{AllocState, AllocStatus, Container, Program};
+
+    let mut world = World::new(1);
+    let mut identity = node_identity(0);
+    identity.attributes.insert(Group::DOCKER_CONSTRAINT.into(), "20.10".into());
+    world.apply(Kind::RegisterNode { identity, reported: vec![], seen: None });
+
+    let mut container = db(1);
+    for task in container.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
+        task.program = Program::Container(Box::new(Container::new("db:1")));
+    }
+    world.put(container);
+    world.settle_healthy();
+
+    // The node has room for 40 allocations.
+    world.put(job("web", 40));
+    world.settle_healthy();
+
+    world.stop_docker(0);
+    world.report(0, AllocStatus::new(world.live("db")[0], 1 << 20, AllocState::Failed, Vec::new()));
+    world.settle();
+    assert_eq!((world.live("web").len(), db_node(&world)), (39, None));
+}
+
+#[test]
 fn new_preferences_restart_only_a_group_that_can_move() {
     for (mut job, distinct, is_kept) in
         [(db(2), "node.name", true), (db(2), "node.version", false), (job("db", 2), "node.name", false)]
