@@ -8,6 +8,7 @@ use proto::model::{Desired, Group};
 use server_core::state::{Alloc, JobRecord, State};
 
 use super::capacity::{ClusterCapacity, NodeCapacity};
+use super::holds::Holds;
 use super::reconcile::SlotRequest;
 use super::rules::Rules;
 use super::{diff_of, present};
@@ -145,8 +146,11 @@ fn closest(
     let spec = &record.current().job.groups[group];
     let rules = Rules::of(record, group);
     let taken: Vec<NodeId> = present(state, record, group).map(|alloc| alloc.node).collect();
-    let now = ClusterCapacity::of(state);
-    let then = ClusterCapacity::without(state, |alloc| will_finish(state, alloc));
+
+    let mut now = ClusterCapacity::of(state);
+    let mut then = ClusterCapacity::without(state, |alloc| will_finish(state, alloc));
+    Holds::new(state).begin_job(record, &mut [&mut now, &mut then]);
+
     let is_candidate = |node: &NodeId| {
         requests.iter().any(|request| request.only.is_none_or(|only| only == *node))
             && !reserved.0.contains_key(node)

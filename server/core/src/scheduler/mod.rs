@@ -1,7 +1,6 @@
 //! The scheduler: turns changed jobs into one plan of placements and stops. A second run on the resulting
 //! state plans nothing.
 
-mod bound_slots;
 mod capacity;
 mod colocation;
 mod crash_loop;
@@ -12,6 +11,7 @@ mod existing_data;
 mod explain;
 mod failed_start;
 mod filter;
+mod holds;
 mod maintenance;
 mod one_off;
 mod place;
@@ -61,6 +61,7 @@ use capacity::ProposedCapacity;
 use colocation::Search;
 use filter::Request;
 use filter::cache::FeasibilityCache;
+use holds::Holders;
 use place::{PlacementResult, Placer, ranges_of};
 use preemption::Preemptions;
 use reconcile::{GroupDiff, SlotRequest, reconcile};
@@ -111,25 +112,16 @@ pub fn schedule_scored(
     reservations.refresh(state);
     let mut capacity = ProposedCapacity::with_reservations(state, reservations);
     let needs_capacity = jobs.iter().flat_map(|(_, diffs)| diffs).any(GroupDiff::needs_capacity);
-    let mut holders = if needs_capacity { capacity_holders(state) } else { Vec::new() };
+    let mut holders = if needs_capacity { Holders::new(state) } else { Holders::default() };
     for (record, mut diffs) in jobs {
-        let priority = record.current().job.priority;
-        while let Some(holder) = holders.pop_if(|it| it.current().job.priority >= priority) {
-            let target = preparations.as_ref().and_then(|all| all.target(&holder.key));
-            match target.or(holder.node) {
-                Some(node) => colocation::hold_capacity(state, holder, (node, &[]), &mut capacity, cache),
-                None => bound_slots::hold_capacity(state, holder, &[], &mut capacity, cache),
-            }
-        }
-        capacity.release(&record.key);
+        holders.begin_job(record, preparations.as_ref(), &mut capacity, cache);
         let first = decision.placements.len();
         let planned = preparations.as_mut().and_then(|all| all.plan(state, record, &diffs, now));
         let search = colocation::find_node(state, record, &mut diffs, (planned, now), &capacity, cache);
         for diff in diffs {
             add_changes(state, record, &diff, &mut decision);
-            if !diff.place.is_empty() && !bound_slots::may_use_held_capacity(record, &diff) {
-                let placed = &decision.placements[first..];
-                bound_slots::hold_capacity(state, record, placed, &mut capacity, cache);
+            if !diff.place.is_empty() && !holds::may_use_held_capacity(record, &diff) {
+                holds::hold_bound_slots(record, &decision.placements[first..], &mut capacity, cache);
             }
 
             let result = place_group(state, record, &diff, &mut capacity, cache, scores, &mut decision);
@@ -140,8 +132,7 @@ pub fn schedule_scored(
                 && let Some(request) = Request::new(state, record, &diff.group, cache)
             {
                 // The reservation does not keep the job's other slots from their capacity, so it must not count on it.
-                let placed = &decision.placements[first..];
-                bound_slots::hold_capacity(state, record, placed, &mut capacity, cache);
+                holds::hold_bound_slots(record, &decision.placements[first..], &mut capacity, cache);
                 preemptions.preempt_for(state, request, &result, &mut capacity);
                 capacity.release(&record.key);
             }
@@ -151,13 +142,7 @@ pub fn schedule_scored(
         }
         match search {
             Search::Found(None) | Search::Stays(None) => {
-                bound_slots::hold_capacity(
-                    state,
-                    record,
-                    &decision.placements[first..],
-                    &mut capacity,
-                    cache,
-                );
+                holds::hold_bound_slots(record, &decision.placements[first..], &mut capacity, cache);
             }
             Search::Found(Some(node)) | Search::Stays(Some(node)) => {
                 let placed = &decision.placements[first..];
@@ -191,18 +176,6 @@ fn recheck_blocked(decision: &mut Decision, now: Timestamp) {
     for job in decision.blocked.clone() {
         decision.wake_by(job, now.plus(RECHECK_DELAY));
     }
-}
-
-/// Returns the colocated jobs that have a node, and the jobs with an empty slot that has data, lowest priority first.
-fn capacity_holders(state: &State) -> Vec<&JobRecord> {
-    let holds = |record: &&JobRecord| {
-        record.node.is_some() || bound_slots::empty_slots(state, record).next().is_some()
-    };
-
-    let candidates = state.job_indexes.bindable.iter().filter_map(|key| state.jobs.get(key));
-    let mut holders: Vec<&JobRecord> = candidates.map(AsRef::as_ref).filter(holds).collect();
-    holders.sort_by_key(|record| record.current().job.priority);
-    holders
 }
 
 /// Adds the stops, and withdraws the replacements of their allocations, which `State::apply` would reject.
@@ -277,7 +250,7 @@ pub fn may_fit(
             return true;
         }
         let Some(mut request) = Request::new(state, record, &diff.group, cache) else { return false };
-        if diff.place.iter().any(|slot| bound_slots::is_held(record, &diff.group, slot)) {
+        if diff.place.iter().any(|slot| holds::is_held(record, &diff.group, slot)) {
             request = request.for_held_slot();
         }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, NodeId};
 
-use super::bound_slots;
 use super::capacity::ProposedCapacity;
 use super::decision::{NodeScore, PlacementInfo};
 use super::explain::{self, volumes};
 use super::filter::cache::FeasibilityCache;
 use super::filter::{Request, group_allocs};
+use super::holds;
 use super::reconcile::SlotRequest;
 use super::score::load::DepartingLoad;
 use super::score::{Candidates, Selection};
@@ -121,7 +121,7 @@ impl<'s> Placer<'_, 's> {
 
     /// Places a slot in the capacity that is held for it, although its node is reserved. Returns whether it fits.
     fn place_on_reserved_node(&mut self, slot: &SlotRequest) -> bool {
-        let node = slot.only.filter(|_| bound_slots::is_held(self.record, &self.request.group, slot));
+        let node = slot.only.filter(|_| holds::is_held(self.record, &self.request.group, slot));
         let Some(node) = node else { return false };
         let Some(taken) = take_node(&self.request.for_held_slot(), self.capacity, node, None) else {
             return false;

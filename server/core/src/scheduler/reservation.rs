@@ -16,6 +16,7 @@ use super::SchedulerState;
 use super::capacity::ProposedCapacity;
 use super::colocation::{whole_job, whole_slot};
 use super::filter::{FilterReason, Request};
+use super::holds::{Holders, hold_job};
 use super::precedence::Precedence;
 use super::reconcile::{SlotRequest, only_nodes, reconcile};
 use crate::fence::Fences;
@@ -136,9 +137,14 @@ impl SchedulerState {
             .collect();
         starving.sort_by_key(|record| Precedence::of(record));
         let mut reservations = self.reservations.pending_preemptions(state, waiting);
-        let mut future_capacity = BTreeMap::new();
+        let mut exiting = BTreeMap::new();
         let limit = 1 + state.nodes.len() / NODES_PER_RESERVATION + reservations.nodes.len();
+
+        let mut capacity = ProposedCapacity::new(state);
+        let mut holders = if starving.is_empty() { Holders::default() } else { Holders::new(state) };
         for record in starving.into_iter().take(MAX_JOBS_CONSIDERED) {
+            holders.begin_job(record, self.preparations.as_ref(), &mut capacity, &mut self.feasibility_cache);
+
             for diff in reconcile(state, record, now, &Fences::default(), &mut self.feasibility_cache) {
                 if reservations.nodes.len() >= limit {
                     break;
@@ -155,10 +161,12 @@ impl SchedulerState {
                     None => (Request::new(state, record, &diff.group, cache), diff.place),
                 };
                 let Some(request) = request else { continue };
-                if let Some(node) = closest(state, &request, &slots, &reservations, &mut future_capacity) {
+                if let Some(node) = closest(&capacity, &request, &slots, &reservations, &mut exiting) {
                     reservations.nodes.insert(node, Reservation::new(&request, false));
                 }
             }
+
+            hold_job(record, self.preparations.as_ref(), &mut capacity, &mut self.feasibility_cache);
         }
         let before = std::mem::replace(&mut self.reservations, reservations);
         before.nodes.into_keys().filter(|node| !self.reservations.nodes.contains_key(node)).collect()
@@ -170,38 +178,38 @@ fn is_starving(wait: Option<&crate::state::Wait>, now: Timestamp) -> bool {
 }
 
 /// Returns the node with the smallest shortfall among those that will eventually have enough capacity.
-/// `future_capacity` caches [`free_after_exits`].
+/// `exiting` caches [`exiting_resources`].
 fn closest(
-    state: &State,
+    capacity: &ProposedCapacity<'_>,
     request: &Request,
     slots: &[SlotRequest],
     reservations: &Reservations,
-    future_capacity: &mut BTreeMap<NodeId, Resources>,
+    exiting: &mut BTreeMap<NodeId, Resources>,
 ) -> Option<NodeId> {
     let only = only_nodes(slots);
-    let capacity = ProposedCapacity::new(state);
+    let state = capacity.state;
     // Filter by total size first. A job that is too large for every node may be blocked forever, so it must
     // be cheap to check.
     let large = capacity.table.all().filter(|(_, row)| row.schedulable && request.need.fits(row.total()));
     let selected = large.filter(|(_, row)| only.as_ref().is_none_or(|only| only.contains(&row.node)));
     let open = selected.filter(|(_, row)| !reservations.nodes.contains_key(&row.node));
     let lacking = open.filter(|(row_index, row)| {
-        let reason = request.filter_reason(*row_index, row, &capacity);
+        let reason = request.filter_reason(*row_index, row, capacity);
         matches!(reason, Some(FilterReason::Cpu | FilterReason::Memory))
     });
     let enough = lacking.filter(|(_, row)| {
-        let free = *future_capacity.entry(row.node).or_insert_with(|| free_after_exits(state, row.node));
-        request.need.fits(free)
-            && request.ports_will_be_free(row.node, &capacity, |alloc| will_exit(state, alloc))
+        let freed = *exiting.entry(row.node).or_insert_with(|| exiting_resources(state, row.node));
+        request.need.fits(row.free().plus(freed))
+            && request.ports_will_be_free(row.node, capacity, |alloc| will_exit(state, alloc))
     });
     enough.map(|(_, row)| (shortfall(&row, request), row.node)).min().map(|(_, node)| node)
 }
 
-/// Returns a node's free capacity after its batch and stopping allocations have exited.
-fn free_after_exits(state: &State, id: NodeId) -> Resources {
+/// Returns the resources of a node's batch and stopping allocations.
+fn exiting_resources(state: &State, id: NodeId) -> Resources {
     let Some(node) = state.nodes.get(&id) else { return Resources::default() };
     let ending = state.allocs_on(node).filter(|alloc| alloc.holds_resources && will_exit(state, alloc));
-    ending.fold(node.free(), |sum, alloc| sum.plus(alloc.resources))
+    ending.fold(Resources::default(), |sum, alloc| sum.plus(alloc.resources))
 }
 
 fn will_exit(state: &State, alloc: &Alloc) -> bool {

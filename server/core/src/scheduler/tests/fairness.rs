@@ -1,6 +1,7 @@
 //! Reservations and preemption: no feasible job starves, and an infeasible job blocks no other.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use proto::model::{Condition, Dependency, JobType, Update};
 
@@ -216,6 +217,23 @@ fn reservation_neither_takes_nor_blocks_held_capacity() {
             assert_eq!(live, (1, 0), "{batch_cores} cores, colocate: {colocate}");
         }
     }
+}
+
+#[test]
+fn reservation_lasts_while_a_held_slot_is_empty() {
+    let mut slow = db(1);
+    for group in slow.groups.values_mut() {
+        group.reschedule.delay = Duration::from_secs(600);
+        group.reschedule.max_delay = Duration::from_secs(600);
+    }
+    let mut leader = fail_on_reserved_node(slow, 1, 50);
+
+    leader.put(job("later", 1), 1, 50);
+    assert_eq!((leader.live("db"), leader.live("later")), (0, 0));
+
+    leader.finish_oldest("report");
+    leader.advance(2000);
+    assert_eq!(leader.live("big"), 1);
 }
 
 #[test]
