@@ -12,7 +12,7 @@ use server_core::state::{Alloc, State};
 
 use crate::history::{cases, crowded_histories};
 use crate::reference;
-use crate::rollouts::{advances_rollout, is_delayed_replacement};
+use crate::rollouts::{advances_rollout, may_follow};
 use crate::world::World;
 
 /// The minimum priority difference between a job and an allocation that it preempts.
@@ -176,7 +176,7 @@ proptest! {
             }
             let again = after.decide();
             let preempts = again.plan.stops.iter().any(|stop| stop.reason == StopReason::Preempted);
-            let has_placements = again.plan.items.iter().any(|item| !is_delayed_replacement(decision, after, item));
+            let has_placements = again.plan.items.iter().any(|item| !may_follow(before, decision, after, item));
             prop_assert!(!preempts && !has_placements, "{:?}", again.plan);
             Ok(())
         })?;

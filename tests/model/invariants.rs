@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobspec::expr::{NodeAttributes, Path};
 use proptest::prelude::*;
 use proto::ids::{JobKey, JobVersion, NodeId};
-use proto::model::{Desired, Spread, StopReason};
-use server_core::scheduler::{dependency_groups, schedule};
-use server_core::state::{Alloc, JobRecord, Outcome, Stage, State, read_snapshot, write_snapshot};
+use proto::model::{Desired, Spread};
+use server_core::scheduler::schedule;
+use server_core::state::{Alloc, JobRecord, Outcome, State, read_snapshot, write_snapshot};
 
 use crate::generators::{NodeParams, jobs, key, nodes};
 use crate::history::{any_histories, cases, uncrowded_histories};
 use crate::reference;
-use crate::rollouts::{advances_rollout, awaits_withdrawn_capacity, is_delayed_replacement};
+use crate::rollouts::{advances_rollout, awaits_withdrawn_capacity, may_follow};
 use crate::world::World;
 
 /// Returns the value of a node attribute.
@@ -73,23 +73,7 @@ proptest! {
                 return Ok(());
             }
             let mut again = after.decide().plan;
-            again.items.retain(|item| !is_delayed_replacement(decision, after, item));
-            // An update does not wait for those copies of a dependency that the first decision found no node for.
-            again.items.retain(|item| {
-                let record = after.state.jobs.get(&item.job).unwrap();
-                let dependencies = dependency_groups(&after.state, record, record.spec(&item.group).unwrap());
-                let is_newly_short = dependencies.iter().any(|(other, group)| {
-                    other.unplaced_slots(group) > before.state.jobs.get(&other.key).unwrap().unplaced_slots(group)
-                });
-                !(is_newly_short && record.current().deployment.is_gated())
-            });
-            // Preemption is decided last. If it stops the occupant that was chosen for a canary, another slot gets the canary.
-            again.items.retain(|item| {
-                let preempted = decision.plan.stops.iter().filter(|stop| stop.reason == StopReason::Preempted);
-                let mut victims = preempted.map(|stop| before.state.allocs.get(stop.alloc).unwrap());
-                let is_canary = item.replacement.is_some_and(|it| it.stage == Stage::Canary);
-                !(is_canary && victims.any(|victim| *victim.job == item.job && *victim.group == *item.group))
-            });
+            again.items.retain(|item| !may_follow(before, decision, after, item));
             // A wait message may change because a port has a new holder, but no allocation moves.
             prop_assert_eq!((again.items, again.stops, again.updates), Default::default());
             Ok(())

@@ -7,7 +7,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use proto::ids::JobKey;
 use proto::model::{AllocState, Group, Resources, StopReason};
-use server_core::scheduler::Decision;
+use server_core::scheduler::{Decision, dependency_groups};
 use server_core::state::{Alloc, JobRecord, PlanItem, Role, RolloutReason, RolloutStep, Stage, State};
 
 use crate::history::{cases, rollout_histories};
@@ -39,11 +39,30 @@ pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
     !decision.plan.steps.is_empty() || retries || refills || has_blocked_migration || stops
 }
 
-/// Returns whether `item`, from the decision after `decision`, is a replacement that may have waited for an empty slot.
+/// Returns whether `item`, from the decision after `decision`, needed the result of that decision.
+pub fn may_follow(before: &World, decision: &Decision, after: &World, item: &PlanItem) -> bool {
+    // An update does not wait for those copies of a dependency that the first decision found no node for.
+    let record = after.state.jobs.get(&item.job).unwrap();
+    let dependencies = dependency_groups(&after.state, record, record.spec(&item.group).unwrap());
+    let is_newly_short = dependencies.iter().any(|(other, group)| {
+        other.unplaced_slots(group) > before.state.jobs.get(&other.key).unwrap().unplaced_slots(group)
+    });
+
+    // Preemption is decided last. If it stops the occupant that was chosen for a canary, another slot gets the canary.
+    let preempted = decision.plan.stops.iter().filter(|stop| stop.reason == StopReason::Preempted);
+    let mut victims = preempted.map(|stop| before.state.allocs.get(stop.alloc).unwrap());
+    let is_canary = item.replacement.is_some_and(|it| it.stage == Stage::Canary);
+
+    (is_newly_short && record.current().deployment.is_gated())
+        || (is_canary && victims.any(|victim| *victim.job == item.job && *victim.group == *item.group))
+        || is_delayed_replacement(decision, after, item)
+}
+
+/// Returns whether `item` is a replacement that may have waited for an empty slot.
 ///
 /// A rollout waits for an empty slot that fits. If another placement takes the room, only the next decision stops waiting.
 /// That decision must follow within a second.
-pub fn is_delayed_replacement(decision: &Decision, after: &World, item: &PlanItem) -> bool {
+fn is_delayed_replacement(decision: &Decision, after: &World, item: &PlanItem) -> bool {
     let group = after.state.jobs.get(&item.job).unwrap().group(&item.group);
     let is_short = group.is_some_and(|group| group.wait.is_some());
     let is_rechecked = is_rechecked(decision, after, &item.job);
