@@ -160,6 +160,7 @@ pub fn schedule_scored(
     recheck_blocked(&mut decision, now);
     add_preemptions(state, preemptions.into_stops(state, &capacity), &mut decision);
     withdraw_stale_replacements(state, &mut decision);
+    withdraw_retired_fallbacks(&mut decision);
     memory.reservations = capacity.reservations.into_owned();
     decision.has_reservations = memory.has_reservations();
     decision
@@ -205,9 +206,28 @@ fn withdraw_stale_replacements(state: &State, decision: &mut Decision) {
         handovers.map(|it| &it.job).filter(|job| regressed.contains(job)).collect();
 
     for item in plan.items.extract_if(.., |item| item.replacement.is_some() && stale.contains(&item.job)) {
-        let has_slot = |index| item.ranges.iter().any(|range| range.first_index == index);
-        placements.retain(|it| !(it.job == item.job && it.group == item.group && has_slot(it.index)));
+        placements.retain(|it| !is_part_of(&item, it));
     }
+}
+
+/// Withdraws the fallback placements of each deployment that succeeds, which `State::apply` would reject. The next
+/// decision fills these slots with the new version. The slots that fit nowhere keep their wait.
+fn withdraw_retired_fallbacks(decision: &mut Decision) {
+    let Decision { plan, placements, .. } = decision;
+
+    let successes = plan.steps.iter().filter(|it| matches!(it.step, RolloutStep::Succeed));
+    let succeeded: BTreeSet<&JobKey> = successes.map(|it| &it.job).collect();
+
+    for item in plan.items.extract_if(.., |item| item.fallback.is_some() && succeeded.contains(&item.job)) {
+        placements.retain(|it| !is_part_of(&item, it));
+    }
+}
+
+fn is_part_of(item: &PlanItem, placement: &PlacementInfo) -> bool {
+    let mut slots = item.ranges.iter().map(|range| range.first_index..range.first_index + range.count);
+    placement.job == item.job
+        && placement.group == item.group
+        && slots.any(|it| it.contains(&placement.index))
 }
 
 /// Adds the changes of `diff` that need no node.

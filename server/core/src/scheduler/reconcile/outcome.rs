@@ -136,9 +136,6 @@ pub(super) fn decide(state: &State, record: &JobRecord, diffs: &mut [GroupDiff],
         // The success applies a lower count, which may remove the empty slots.
         let shrinks = |name: &str| record.spec(name).is_some_and(|spec| spec.count < record.count(name));
         diffs.iter_mut().filter(|diff| shrinks(&diff.group)).for_each(|diff| diff.place.clear());
-
-        // The success also retires the fallback version. The next decision fills those slots with the new one.
-        diffs.iter_mut().for_each(|diff| diff.place.retain(|slot| slot.fallback.is_none()));
     }
 
     if let Some((diff, step)) = diffs.last_mut().zip(step) {
