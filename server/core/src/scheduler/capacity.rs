@@ -36,12 +36,12 @@ impl<'s> ProposedCapacity<'s> {
         Self { reservations: Cow::Borrowed(reservations), ..Self::new(state) }
     }
 
-    /// Subtracts a request until [`Self::release`] is called for its job. Does nothing if the node has no room for it.
+    /// Subtracts a request until [`Self::release`] is called for its job. Does nothing if the node lacks the capacity.
     ///
     /// Other obstacles, such as a reservation or a restart of Docker, are temporary. Another job would keep the
     /// capacity for longer, so they do not prevent the hold.
     pub(super) fn hold(&mut self, node: NodeId, request: Request) {
-        let row_index = self.table.index_of(node).filter(|row| request.has_room(*row, self));
+        let row_index = self.table.index_of(node).filter(|row| request.has_capacity(*row, self));
         let Some(row_index) = row_index else { return };
 
         self.take(row_index, node, &request, None);

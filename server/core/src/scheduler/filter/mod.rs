@@ -133,7 +133,7 @@ impl Request {
     }
 
     /// Like `fits`, but checks only the resources and the static ports.
-    pub(super) fn has_room(&self, row_index: RowIndex, capacity: &ProposedCapacity<'_>) -> bool {
+    pub(super) fn has_capacity(&self, row_index: RowIndex, capacity: &ProposedCapacity<'_>) -> bool {
         let row = capacity.table.row(row_index);
         row.fits(self.need) && self.conflicting_port(row.node, capacity).is_none()
     }

@@ -641,7 +641,7 @@ fn failed_slot_keeps_its_capacity_until_its_job_is_stopped() {
         world.report_on(node, AllocStatus::new(id, 1 << 20, AllocState::Failed, Vec::new()));
         world.settle();
     };
-    // Three nodes have room for 120 allocations.
+    // Three nodes fit 120 allocations.
     let mut world = running(db(1));
     world.put(job("web", 120));
     world.settle_healthy();
@@ -668,7 +668,7 @@ fn failed_slot_keeps_its_capacity_against_another_group_of_its_job() {
     };
     let db_alloc = |world: &World| world.live("db").into_iter().find(|id| *world.alloc(*id).group == *"db");
 
-    // Three nodes have room for 120 allocations.
+    // Three nodes fit 120 allocations.
     let mut world = running(shop(1));
     world.put(shop(120));
     world.settle_healthy();
@@ -699,7 +699,7 @@ fn failed_slot_keeps_its_capacity_while_docker_is_stopped() {
     world.put(container);
     world.settle_healthy();
 
-    // The node has room for 40 allocations.
+    // The node fits 40 allocations.
     world.put(job("web", 40));
     world.settle_healthy();
 
